@@ -15,8 +15,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
+from typing import Any
 
 from registry.client import AgentUnreachable, ApiError
+from registry.membership.agent_tags import cluster_of, is_consul
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
 
 _addresses = itertools.count(1)
@@ -124,12 +126,13 @@ class AgentCluster:
         return [agent for agent in self.agents if agent.is_running]
 
     def is_whole(self) -> bool:
-        """Return whether all agents run, know the same leader, and see each other alive."""
+        """Return whether all agents run, know their cluster and its leader, and see each other."""
         names = {agent.name for agent in self.agents}
         return (
             len(self.running) == len(self.agents)
             and self.leader_now() is not None
             and all(agent.is_ready() and alive_seen_by(agent) == names for agent in self.agents)
+            and all(map(_knows_its_cluster, self.agents))
         )
 
     def leader_now(self) -> AgentProcess | None:
@@ -185,10 +188,21 @@ def alive_seen_by(agent: AgentProcess) -> set[str]:
     Raises AssertionError if the agent has exited.
     """
     agent.check_running()
+    return {member["Name"] for member in _members_seen_by(agent) if member["Status"] == 1}
+
+
+def _knows_its_cluster(agent: AgentProcess) -> bool:
+    """A client agent that joined before the cluster was founded learns the cluster's id by gossip,
+    a moment later. Until then it could not tell new servers from the ones that it had."""
+    tags = {member["Name"]: member["Tags"] for member in _members_seen_by(agent)}
+    has_consul = any(map(is_consul, tags.values()))  # Consul's clusters have no id
+    return has_consul or bool(cluster_of(tags.get(agent.name, {})))
+
+
+def _members_seen_by(agent: AgentProcess) -> list[dict[str, Any]]:
     with suppress(AgentUnreachable, ApiError):
-        members = agent.client.get("/v1/agent/members", timeout=2).json()
-        return {member["Name"] for member in members if member["Status"] == 1}
-    return set()
+        return list(agent.client.get("/v1/agent/members", timeout=2).json())
+    return []
 
 
 def _leader_seen_by(agent: AgentProcess) -> str:

@@ -213,3 +213,10 @@ def test_a_dead_service_leaves_without_its_token(tmp_path: Path) -> None:
         file.unlink()
         agent.client.put("/v1/agent/reload")
         wait_until(lambda: len(read(server, "catalog/service/web") or ()) == 3, "the removal")
+
+
+def test_a_client_of_a_started_cluster_knows_it(tmp_path: Path) -> None:
+    """The tests above need this: only a client that knew its cluster can tell that it was lost."""
+    config = {"gossip_lan": {"gossip_interval": "2s"}}
+    with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
+        assert cluster.clients[0].client.get("/v1/agent/self").json()["Member"]["Tags"]["cluster"]
