@@ -8,11 +8,8 @@ from pathlib import Path
 import pytest
 
 from support.fixtures.options import Options
-from support.platforms.client_packages import CLIENTS, INSTALL_SECONDS, install, need
+from support.platforms.client_packages import CLIENTS, GO_FLAGS, INSTALL_SECONDS, install, need
 
-#: Optimizations and debug information only make the builds longer. With equal flags, the programs
-#: share their compiled packages.
-GO_FLAGS = ("-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")
 GO_TEST = ("test", *GO_FLAGS, "-vet=off", "-c", "-o", "calls", ".")
 
 

@@ -119,11 +119,12 @@ class HistoryClient:
     async def _read(self, kind: str, key: str) -> None:
         start = time.monotonic_ns()
         known = self._load.indexes[key]
-        query = "raw&consistent" if kind == "consistent" else "raw"
+        query = "raw" if kind == "default" else f"raw&{kind}"
         response = await self._send(f"GET /v1/kv/{key}?{query}")
         value = response.body.decode() if response.status == 200 else None
         self._load.histories[key].append(Operation(False, value, start, time.monotonic_ns()))
-        self._note_index(key, int(response.header("X-Consul-Index") or 0), at_least=known)
+        if kind != "stale":
+            self._note_index(key, int(response.header("X-Consul-Index") or 0), at_least=known)
 
     def _note_index(self, key: str, index: int, *, at_least: int) -> None:
         assert index >= at_least, f"{self._agent.name}: index {index} of {key} is below {at_least}"
@@ -154,8 +155,16 @@ class HistoryClient:
 class HistoryLoad:
     """Two clients for each agent. All keys begin with `prefix`."""
 
-    def __init__(self, agents: Sequence[AgentProcess], prefix: str, rng: random.Random) -> None:
+    def __init__(
+        self,
+        agents: Sequence[AgentProcess],
+        prefix: str,
+        rng: random.Random,
+        *,
+        reads: tuple[str, ...] = READS,
+    ) -> None:
         self.prefix = prefix
+        self._kinds = WRITES + reads
         self._rng = rng
         self.keys = [f"{prefix}{number}" for number in range(3)]
         self.histories: dict[str, list[Operation]] = {key: [] for key in self.keys}
@@ -180,7 +189,7 @@ class HistoryLoad:
         rng = self._rng
         with closing(client):
             while True:
-                await client.succeed(rng.choice(WRITES + READS), rng.choice(self.keys))
+                await client.succeed(rng.choice(self._kinds), rng.choice(self.keys))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(rng.uniform(0, _PAUSE_S_MAX)):
                         await self._at_full_speed.wait()

@@ -43,6 +43,17 @@ from support.network.frame_relay import Counts, Link, Rule, mac_address
 DEFAULT_PORTS = dict(zip(PORT_NAMES, (8500, 8600, 8301, 8302, 8300), strict=True))
 
 CUT = Link(loss=1.0)
+_PERFECT = Link()
+
+#: Prints the seconds until the given host refuses a connection.
+_ROUND_TRIP = """
+import socket, sys, time
+began_s = time.monotonic()
+try:
+    socket.create_connection((sys.argv[1], 9), 30)
+except ConnectionRefusedError:
+    print(time.monotonic() - began_s)
+"""
 
 _PREFIX = "registry-test"
 _networks = itertools.count(1)
@@ -70,12 +81,14 @@ class NamespaceNetwork:
     """`count` nodes that can all reach each other, while the context is active.
 
     Nodes are identified by their addresses; `hosts` has what an agent needs to run on a node.
-    Changes to the cables are in force when the method returns.
+    Changes to the cables are in force when the method returns. A link that is neither cut nor
+    impaired behaves like `healthy`.
     """
 
-    def __init__(self, count: int, *, seed: int) -> None:
+    def __init__(self, count: int, *, seed: int, healthy: Link = _PERFECT) -> None:
         self._name = f"{_PREFIX}-{os.getpid()}-{next(_networks)}"
         self._seed = seed
+        self._healthy = healthy
         self.addresses = [f"10.83.0.{number}" for number in range(1, count + 1)]
         self.hosts = [
             Host(
@@ -147,6 +160,11 @@ class NamespaceNetwork:
     def counts(self) -> Counts:
         return self._apply()
 
+    def round_trip_s(self, sender: str, receiver: str) -> float:
+        """Measure a round trip. The receiver's kernel answers, so no agent needs to run there."""
+        command = ["netns", "exec", self._namespace_of(sender), sys.executable, "-c", _ROUND_TRIP]
+        return float(_ip(*command, receiver))
+
     def move(self, address: str) -> str:
         """Give a node its other address, and return it: 10.83.0.1 and 10.83.0.101 alternate."""
         number = _number_of(address)
@@ -159,10 +177,11 @@ class NamespaceNetwork:
         return new
 
     def _apply(self) -> Counts:
-        rules = [
-            Rule(_number_of(sender), _number_of(receiver), link)
-            for (sender, receiver), link in self._links.items()
-        ]
+        pairs = itertools.permutations(map(_number_of, self.addresses), 2)
+        links = dict.fromkeys(pairs, self._healthy)
+        for (sender, receiver), link in self._links.items():
+            links[_number_of(sender), _number_of(receiver)] = link
+        rules = [Rule(*pair, link) for pair, link in links.items()]
         assert self._relay is not None, "enter the network first"
         assert self._relay.stdin is not None
         self._relay.stdin.write(msgspec.json.encode(rules) + b"\n")
@@ -206,6 +225,7 @@ class NamespaceNetwork:
             _ip("link", "set", port, "addrgenmode", "none", "up", within=hub)
         self._relay = self._start_relay(hub)
         self._relay_answer()
+        self._apply()
         for number, address in zip(numbers, self.addresses, strict=True):
             node = self._namespace_of(address)
             cable = f"cable{number}"

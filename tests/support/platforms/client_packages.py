@@ -21,6 +21,9 @@ CLIENTS = Path(__file__).parents[2] / "clients"
 INSTALLED = Path(sys.prefix) / "clients"
 #: The first build of a Go client takes minutes of CPU, and other tests run beside it.
 INSTALL_SECONDS = 900
+#: Optimizations and debug information only make the builds longer. With equal flags, the programs
+#: share their compiled packages.
+GO_FLAGS = ("-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")
 #: Error of an old Go version for a module that needs a newer one.
 TOO_OLD = re.compile(r"requires go >=|invalid go version")
 #: Errors of npm, go and Maven if they cannot reach their registries.

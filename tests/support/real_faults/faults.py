@@ -1,4 +1,8 @@
-"""Each fault is a generator: it begins the fault, proves the effect, yields, and ends the fault."""
+"""Each fault is a generator: it begins the fault, proves the effect, yields, and ends the fault.
+
+A fault of the network can overlap with faults of processes, if each of these has its own victim.
+Only the disk faults must begin in a working cluster: their proof needs a write to the disk.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,20 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 from pathlib import Path
 
+from msgspec import structs
+
 from registry.client import AgentUnreachable
-from registry.testing.agent_cluster import rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.network.frame_relay import Link
 from support.network.netns import NamespaceNetwork
+
+Fault = Callable[[AgentProcess], Iterator[None]]
+
+SERVERS = 5
+CLIENTS = 2
+
+#: Each direction of each link, while it has no fault.
+HEALTHY = Link(delay_ms=10, jitter_ms=2)
 
 #: With the cause that the server must log when it exits; "" if it must survive.
 DISK_FAULTS = {
@@ -42,29 +55,33 @@ _ENVIRONMENT = (
 
 
 class RealFaults:
-    """Three servers and a client agent, not yet started, and the faults that can hit them."""
+    """Five servers and two client agents, not yet started, and the faults that can hit them."""
 
     def __init__(self, network: NamespaceNetwork, root: Path, rng: random.Random) -> None:
         self._network = network
         self._rng = rng
-        self.by_name: dict[str, Callable[[AgentProcess], Iterator[None]]] = {
-            "kill -9": self._kill,
-            "SIGSTOP": self._pause,
+        self.of_network: dict[str, Fault] = {
+            "isolation": self._isolate,
             "partition": self._partition,
             "one-way partition": self._one_way,
             "bridge": self._bridge,
             "loss": self._loss,
             "delay": self._delay,
+        }
+        self.of_process: dict[str, Fault] = {
+            "kill -9": self._kill,
+            "SIGSTOP": self._pause,
             "moved address": self._move,
             "no descriptors": self._no_descriptors,
         }
+        self._assert_delay(HEALTHY)
         self.skipped = ""
         prefix = ("env", f"LD_PRELOAD={self._add_preloaded_faults(root)}", *_ENVIRONMENT)
         network.hosts = [
             replace(host, prefix=(*host.prefix, *prefix, f"FAULT_DATA={root}/server{number}/data"))
             for number, host in enumerate(network.hosts, 1)
         ]
-        self.cluster = network.cluster(root, clients=1)
+        self.cluster = network.cluster(root, clients=CLIENTS)
         for agent in self.cluster.agents:
             (agent.root / "clock").write_text("+0")
 
@@ -76,9 +93,9 @@ class RealFaults:
         library = root / "disk.so"
         source = Path(__file__).with_name("disk.c")
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
-        self.by_name |= {name: partial(self._disk, name) for name in DISK_FAULTS}
+        self.of_process |= {name: partial(self._disk, name) for name in DISK_FAULTS}
         if faketime := next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None):
-            self.by_name["clock jump"] = self._clock_jump
+            self.of_process["clock jump"] = self._clock_jump
             return f"{library}:{faketime}"
         self.skipped = "clock jumps: no libfaketime"
         return str(library)
@@ -96,8 +113,13 @@ class RealFaults:
         yield
         victim.process.send_signal(signal.SIGCONT)
 
-    def _partition(self, victim: AgentProcess) -> Iterator[None]:
+    def _isolate(self, victim: AgentProcess) -> Iterator[None]:
         return self._dropping(self._network.isolate(victim.address).dropped)
+
+    def _partition(self, victim: AgentProcess) -> Iterator[None]:
+        """Cut off the victim, another server and a client agent."""
+        near, far, middle = self._sides(victim)
+        return self._dropping(self._network.partition(near, [*far, middle]).dropped)
 
     def _one_way(self, victim: AgentProcess) -> Iterator[None]:
         is_mute = self._rng.random() < 0.5
@@ -107,26 +129,35 @@ class RealFaults:
         return self._dropping(self._network.counts().dropped)
 
     def _bridge(self, victim: AgentProcess) -> Iterator[None]:
-        """Separate the leader from one follower. The third server reaches both."""
-        leader = self.cluster.leader()
-        other = self.cluster.followers()[0] if victim is leader else leader
-        return self._dropping(self._network.partition([victim.address], [other.address]).dropped)
+        """Separate two servers from two others. The fifth server reaches all."""
+        near, far, _ = self._sides(victim)
+        return self._dropping(self._network.partition(near, far).dropped)
+
+    def _sides(self, victim: AgentProcess) -> tuple[list[str], list[str], str]:
+        """Return the addresses of the victim's side, of the other side, and of the fifth server."""
+        others = [each.address for each in self.cluster.servers if each is not victim]
+        partner, middle, *far = self._rng.sample(others, len(others))
+        one, other = self._rng.sample(self.cluster.clients, CLIENTS)
+        return [victim.address, partner, one.address], [*far, other.address], middle
 
     def _loss(self, _: AgentProcess) -> Iterator[None]:
-        return self._dropping(self._network.impair(Link(loss=0.2)).dropped)
+        return self._dropping(self._network.impair(structs.replace(HEALTHY, loss=0.2)).dropped)
 
     def _dropping(self, before: int) -> Iterator[None]:
         wait_until(lambda: self._network.counts().dropped > before, "a dropped frame")
         yield
         self._network.heal()
 
-    def _delay(self, victim: AgentProcess) -> Iterator[None]:
-        self._network.impair(Link(delay_ms=100, jitter_ms=40))
-        began_s = time.monotonic()
-        victim.client.put("/v1/kv/delayed", accept=(200, 500))
-        assert time.monotonic() - began_s >= 0.12, "a write was faster than a round trip"
+    def _delay(self, _: AgentProcess) -> Iterator[None]:
+        slow = Link(delay_ms=100, jitter_ms=40)
+        self._network.impair(slow)
+        self._assert_delay(slow)
         yield
         self._network.heal()
+
+    def _assert_delay(self, link: Link) -> None:
+        took_ms = 1000 * self._network.round_trip_s(*self._network.addresses[:2])
+        assert took_ms >= 2 * (link.delay_ms - link.jitter_ms), f"{took_ms} ms with {link}"
 
     def _move(self, victim: AgentProcess) -> Iterator[None]:
         victim.kill()
@@ -135,8 +166,6 @@ class RealFaults:
         victim.client = client
         victim.start(wait=False)
         yield
-        ask = partial(self.cluster.clients[0].client.get, "/v1/status/peers", accept=(200, 500))
-        wait_until(lambda: rpc_address(victim) in ask().text, "the new address", seconds=90)
 
     def _no_descriptors(self, victim: AgentProcess) -> Iterator[None]:
         assert victim.process is not None

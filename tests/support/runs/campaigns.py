@@ -202,8 +202,8 @@ CAMPAIGNS = {
         _tests("tests/cluster/test_failover.py tests/cluster/test_server_kill.py -s"),
     ),
     "fault": Campaign(
-        "100 faults of real processes, networks, disks and clocks; see build/faults.html",
-        _tests("tests/cluster/test_real_faults.py -s"),
+        "100 rounds of overlapping real faults, judged by Porcupine too; see build/faults.html",
+        _tests("tests/cluster/test_real_faults.py -s -rs"),
     ),
     "from-consul": Campaign(
         "Consul fleets with Patroni move over, back and over again; also with each step killed",

@@ -3,6 +3,7 @@
 import pytest
 
 from support.loads.linearizability import NEVER, Call, Step, explain_calls
+from support.porcupine import Porcupine
 
 LOCK = Step("lock", "a", "1", "s")
 STEAL = Step("lock", "a", "2", "t")
@@ -35,3 +36,18 @@ def test_the_last_call_decides(name: str) -> None:
 
 def test_an_unfinished_search_is_no_pass() -> None:
     assert "undecided" in str(explain_calls(LOCKED, tries_max=0))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RIGHT_AND_WRONG)
+def test_porcupine_decides_the_same(name: str) -> None:
+    before, right, wrong = RIGHT_AND_WRONG[name]
+    histories = {"right": [*LOCKED, *before, right], "wrong": [*LOCKED, *before, wrong]}
+    assert Porcupine().judge(histories) == {"right": "Ok", "wrong": "Illegal"}
+
+
+@pytest.mark.slow
+def test_an_unfinished_search_of_porcupine_is_no_pass() -> None:
+    unknown = [Call((Step("set", "a", str(number)),), 0, NEVER) for number in range(50)]
+    histories = {"hard": [*unknown, Call((WRITTEN,), 1, 2)]}
+    assert Porcupine().judge(histories, seconds=0.05) == {"hard": "Unknown"}

@@ -8,6 +8,7 @@ import random
 import pytest
 
 from support.loads.linearizability import NEVER, Operation, explain_violation
+from support.porcupine import Porcupine, register_calls
 
 
 def write(value: str, start: int, end: int) -> Operation:
@@ -58,6 +59,16 @@ def test_the_checker_agrees_with_a_search_over_all_orders() -> None:
         assert (explain_violation(history) is None) is expected, history
         seen[expected] += 1
     assert min(seen.values()) > 100, "both answers are tried"
+
+
+@pytest.mark.slow
+def test_porcupine_agrees_with_a_search_over_all_orders() -> None:
+    rng = random.Random(7)
+    histories = {str(number): random_history(rng) for number in range(500)}
+    expected = {name: "Ok" if exists_order(each) else "Illegal" for name, each in histories.items()}
+    assert set(expected.values()) == {"Ok", "Illegal"}
+    calls = {name: register_calls(each) for name, each in histories.items()}
+    assert Porcupine().judge(calls) == expected
 
 
 def random_history(rng: random.Random) -> list[Operation]:
