@@ -29,7 +29,7 @@ from .status import Report, Verdict
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 async def _lead(context: PluginContext, term: int) -> None:

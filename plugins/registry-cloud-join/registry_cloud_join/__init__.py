@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from registry.hooks import DiscoveryProvider, hookimpl
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 @hookimpl

@@ -12,7 +12,7 @@ from registry.hooks import PluginContext, ServiceSource, SourcedService, hookimp
 
 from .settings import Settings
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 @hookimpl

@@ -13,7 +13,7 @@ from registry.plugin_api import Rule, task_group
 
 from .settings import Settings
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 async def _lead(context: PluginContext, term: int) -> None:

@@ -14,7 +14,7 @@ from .following import follow_timeline
 from .sending import send_messages
 from .settings import Settings
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 @hookimpl

@@ -6,7 +6,7 @@ from registry.hooks import ExternalLog, LogEngine, hookimpl
 
 from .settings import Settings
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 def open_log(settings: Settings, name: str) -> ExternalLog:

@@ -6,7 +6,7 @@ from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict
 
 from .settings import Settings
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 INTERVAL_S = 10.0
 

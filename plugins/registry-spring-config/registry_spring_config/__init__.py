@@ -9,7 +9,7 @@ from registry.hooks import HttpRoute, hookimpl
 from .endpoints import routes
 from .settings import Settings
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 class _Paths(Router):

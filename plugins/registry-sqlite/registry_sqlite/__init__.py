@@ -10,7 +10,7 @@ from registry.hooks import StorageEngine, hookimpl
 if TYPE_CHECKING:
     from .store import SqliteStore
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 def open_store(directory: Path) -> SqliteStore:

@@ -8,7 +8,7 @@ from typing import Any
 
 from registry.hooks import DefinitionSource, hookimpl
 
-__version__ = "0.11.0.dev0"
+__version__ = "0.11.0"
 
 
 def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
