@@ -19,8 +19,15 @@
       </button>
     {/each}
   </div>
-  <button class="button bare push" lang={language === "zh" ? "en" : "zh-Hans"} onclick={() => choose(language === "zh" ? "en" : "zh")}>
-    {t("language")}
+  <!-- An icon, because a machine without Chinese fonts would show the name as two empty boxes. -->
+  <button
+    class="button bare push"
+    title={t("language")}
+    aria-label={t("language")}
+    lang={language === "zh" ? "en" : "zh-Hans"}
+    onclick={() => choose(language === "zh" ? "en" : "zh")}
+  >
+    <Icon name="language" />
   </button>
 </div>
 
