@@ -22,6 +22,7 @@ def test_the_bad_release_is_shown(
     copy_demo(tmp_path)
     with open_shop(tmp_path, loopback_address()) as shop:
         shop.extend_ttls()
+        shop.agent.kv_put("cart", b"on")  # as in the tour
         edit, apply, _ = shop.steps("A bad release")
         shop.reader.run(*edit)
         shop.reader.run(apply.command, apply.shown, status=3)
