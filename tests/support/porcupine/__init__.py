@@ -44,12 +44,13 @@ class Porcupine:
 def register_calls(history: Sequence[Operation]) -> list[Call]:
     """Return the reads and writes of one key as calls.
 
-    A write is left out if its outcome is unknown and no read returned its value. That changes no
-    verdict, since the write may come last in any order. But each such write doubles the search.
+    Values are unique, so the reads settle each write with an unknown outcome. If a read returned
+    its value, the write took effect, at any time after its start. Otherwise it is left out, because
+    it may come last in any order. That changes no verdict, and shortens the search.
     """
     read = {each.value for each in history if not each.is_write}
     kept = (each for each in history if each.end != NEVER or each.value in read)
-    return [Call((_step(each),), each.start, each.end) for each in kept]
+    return [Call((_step(each),), each.start, min(each.end, NEVER - 1)) for each in kept]
 
 
 def _step(operation: Operation) -> Step:

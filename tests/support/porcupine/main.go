@@ -8,9 +8,11 @@ package main
 import (
 	"encoding/json"
 	"flag"
+	"hash/maphash"
 	"log"
 	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -35,6 +37,8 @@ type entry struct{ value, holder string }
 type state struct {
 	keys     map[string]entry
 	sessions map[string]bool
+	budget   int  // how many more calls with an unknown outcome may take effect
+	isOver   bool // all calls with a known outcome have been placed
 }
 
 // apply changes the state, or returns false if the registry must refuse the step.
@@ -75,24 +79,86 @@ func (s state) apply(each step) bool {
 	return true
 }
 
-// A call with an unknown outcome is legal in every state, and it never returns. So Porcupine may
-// place it anywhere after its start. Placed after all other calls, it has never happened.
-var model = porcupine.Model{
-	Init: func() any { return state{map[string]entry{}, map[string]bool{}} },
-	Step: func(current, input, _ any) (bool, any) {
-		before, c := current.(state), input.(call)
-		after := state{maps.Clone(before.keys), maps.Clone(before.sessions)}
-		for _, each := range c.Steps {
-			if !after.apply(each) {
-				return c.IsRefused || c.End == never, before
-			}
+// theEnd is an operation that follows all calls with a known outcome.
+type theEnd struct{}
+
+// next returns whether an operation may come next, and the state after it.
+//
+// A call with an unknown outcome never returns, so Porcupine may place it anywhere after its
+// start. Before theEnd, it takes effect. After theEnd, it was lost or refused.
+func next(current, input, _ any) (bool, any) {
+	before := current.(state)
+	c, isCall := input.(call)
+	if !isCall || before.isOver {
+		return true, state{isOver: true}
+	}
+	after := state{maps.Clone(before.keys), maps.Clone(before.sessions), before.budget, false}
+	if c.End == never {
+		after.budget--
+	}
+	for _, each := range c.Steps {
+		if !after.apply(each) {
+			return c.IsRefused, before
 		}
-		return !c.IsRefused, after
-	},
-	Equal: func(one, other any) bool {
-		a, b := one.(state), other.(state)
-		return maps.Equal(a.keys, b.keys) && maps.Equal(a.sessions, b.sessions)
-	},
+	}
+	return !c.IsRefused && after.budget >= 0, after
+}
+
+func equal(one, other any) bool {
+	a, b := one.(state), other.(state)
+	return a.budget == b.budget && a.isOver == b.isOver &&
+		maps.Equal(a.keys, b.keys) && maps.Equal(a.sessions, b.sessions)
+}
+
+var seed = maphash.MakeSeed()
+
+func hash(current any) (sum uint64) {
+	for key, each := range current.(state).keys {
+		sum += maphash.String(seed, key+each.value+each.holder)
+	}
+	return sum
+}
+
+// withoutIdleExpiries drops the possible end of each session that never tries to lock a key. No
+// call can notice whether such a session lives.
+func withoutIdleExpiries(calls []call) []call {
+	locks := map[string]bool{}
+	for _, c := range calls {
+		for _, each := range c.Steps {
+			locks[each.Session] = locks[each.Session] || each.Verb == "lock"
+		}
+	}
+	return slices.DeleteFunc(calls, func(c call) bool {
+		first := c.Steps[0]
+		return c.End == never && len(c.Steps) == 1 && first.Verb == "destroy" && !locks[first.Session]
+	})
+}
+
+// judge first lets no call with an unknown outcome take effect, then one, and so on. Few of these
+// calls do, and a search that may use all of them at once often takes minutes. An order that was
+// found within any budget is a valid order. "Illegal" is only final when the budget covers all.
+func judge(calls []call, timeout time.Duration) porcupine.CheckResult {
+	var operations []porcupine.Operation
+	unknown, last := 0, int64(0)
+	for _, c := range calls {
+		operations = append(operations, porcupine.Operation{Input: c, Call: c.Start, Return: c.End})
+		if c.End == never {
+			unknown++
+		} else {
+			last = max(last, c.End)
+		}
+	}
+	operations = append(operations, porcupine.Operation{Input: theEnd{}, Call: last + 1, Return: never})
+	deadline := time.Now().Add(timeout)
+	for budget := 0; ; budget++ {
+		first := state{map[string]entry{}, map[string]bool{}, budget, false}
+		model := porcupine.Model{Init: func() any { return first }, Step: next, Equal: equal, Hash: hash}
+		left := max(time.Until(deadline), 1) // 0 would mean no limit
+		verdict := porcupine.CheckOperationsTimeout(model, operations, left)
+		if verdict != porcupine.Illegal || budget == unknown {
+			return verdict
+		}
+	}
 }
 
 func main() {
@@ -106,11 +172,7 @@ func main() {
 	}
 	verdicts := map[string]porcupine.CheckResult{}
 	for name, calls := range histories {
-		operations := make([]porcupine.Operation, len(calls))
-		for i, c := range calls {
-			operations[i] = porcupine.Operation{Input: c, Call: c.Start, Return: c.End}
-		}
-		verdicts[name] = porcupine.CheckOperationsTimeout(model, operations, *timeout)
+		verdicts[name] = judge(withoutIdleExpiries(calls), *timeout)
 	}
 	if err := json.NewEncoder(os.Stdout).Encode(verdicts); err != nil {
 		log.Fatal(err)

@@ -13,12 +13,18 @@ WRITE = Step("set", "b", "1")
 WRITTEN = Step("expect", "b", content=("1", ""))
 LOCKED = [Call((Step("create", session="s"), Step("create", session="t"), LOCK), 0, 1)]
 TXN = Call((Step("delete", "a"), WRITE), 2, NEVER)
+LOST = [Call((Step("set", "a", str(number)),), 0, NEVER) for number in range(50)]
 RIGHT_AND_WRONG = {
     "two holders": ([], Call((STEAL,), 2, 3, True), Call((STEAL,), 2, 3)),
     "early expiry": ([Call((END,), 5, NEVER)], Call((STEAL,), 6, 7), Call((STEAL,), 2, 3)),
     "ended session": ([Call((END,), 2, 3)], Call((LOCK,), 2, 5), Call((LOCK,), 4, 5)),
     "outdated cas": ([], Call((MISSING, WRITE), 0, 3), Call((MISSING, WRITE), 2, 3)),
     "refusal without cause": ([], Call((LOCK,), 2, 3), Call((LOCK,), 2, 3, True)),
+    "two lost answers": (
+        [Call((END,), 2, NEVER), Call((STEAL,), 4, NEVER)],
+        Call((Step("expect", "a", content=("2", "t")),), 5, 6),
+        Call((Step("expect", "a", content=("2", "t")),), 2, 3),
+    ),
     "half a transaction": (
         [TXN, Call((MISSING,), 3, 4)],
         Call((WRITTEN,), 5, 6),
@@ -47,7 +53,12 @@ def test_porcupine_decides_the_same(name: str) -> None:
 
 
 @pytest.mark.slow
+def test_porcupine_is_not_held_up_by_many_calls_that_were_lost() -> None:
+    histories = {"outage": [*LOST, Call((MISSING,), 1, 2)]}
+    assert Porcupine().judge(histories, seconds=10) == {"outage": "Ok"}
+
+
+@pytest.mark.slow
 def test_an_unfinished_search_of_porcupine_is_no_pass() -> None:
-    unknown = [Call((Step("set", "a", str(number)),), 0, NEVER) for number in range(50)]
-    histories = {"hard": [*unknown, Call((WRITTEN,), 1, 2)]}
+    histories = {"hard": [*LOST, Call((WRITTEN,), 1, 2)]}
     assert Porcupine().judge(histories, seconds=0.05) == {"hard": "Unknown"}
