@@ -215,7 +215,9 @@ def fold_new_checks(entries: list[TimelineEntryObject]) -> list[TimelineEntryObj
             added, passed = (datetime.fromisoformat(entries[it].time) for it in (first, at))
             if passed - added <= _AT_ONCE:
                 del folded[first]
-                folded[at] = replace(entry, action="added and passing", previous="")
+                seconds = int((passed - added).total_seconds())
+                action = f"added, and passing {seconds}s later" if seconds else "added and passing"
+                folded[at] = replace(entry, action=action, previous="")
     return list(folded.values())
 
 

@@ -625,6 +625,7 @@ def test_compare_and_status_show_the_same_comparison(
     ("result", "expected"),
     [
         ({}, ["added and passing"]),
+        ({"Time": "2025-01-31T10:00:04Z"}, ["added, and passing 4s later"]),
         ({"Action": "warning"}, ["critical", "warning"]),
         ({"Time": "2025-01-31T10:05:00Z"}, ["critical", "passing"]),
         ({"Node": "b"}, ["critical", "passing"]),
