@@ -6,11 +6,14 @@ So the format can be checked without opening the store, which would write to the
 
 from __future__ import annotations
 
+import fcntl
 import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from registry.config.data_dir import LAYOUT_FILE, LAYOUT_PREFIX, SUBDIRECTORY, own_directory
-from registry.errors import OtherFormat, StorageError
+from registry.errors import Locked, OtherFormat, StorageError
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
 from registry.values.wire.format import format_error
 
@@ -52,3 +55,22 @@ def prepare_data_directory(data_dir: Path) -> Path:
             "user can write to, with -data-dir"
         ) from error
     return own
+
+
+@contextmanager
+def lock_data_directory(data_dir: Path) -> Iterator[None]:
+    """Keep other servers out of the directory, whatever their storage engine. Raises `Locked`."""
+    with ExitStack() as held:
+        try:
+            make_private_directory(data_dir)
+            descriptor = os.open(data_dir, os.O_RDONLY)
+            held.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Locked(
+                f"data directory {data_dir}: in use by another process: stop that one, or choose "
+                "another directory with -data-dir"
+            ) from None
+        except OSError:
+            pass  # `prepare_data_directory` explains a directory that cannot be used
+        yield

@@ -13,14 +13,16 @@ import json
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from importlib import import_module
+from pathlib import Path
 from typing import NoReturn
 
 import msgspec
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
+from registry.agent.data_directory import lock_data_directory
 from registry.agent.process import crash_report
 from registry.agent.process.listening import PortUse, early_sockets, validate_new_ports
 from registry.agent.process.signals import EarlySignals, ignore_reloads
@@ -57,12 +59,17 @@ def run(arguments: Sequence[str]) -> int:
         if sys.__stderr__ is not None:
             crash_report.send_to(sys.__stderr__.fileno())
         startup = read_startup(arguments, builtins.load())._replace(arguments=arguments)
+        config = startup.loaded.config
         # Check this before opening the sockets: a running Consul would still hold the ports.
-        if not startup.loaded.config.dev_mode:
-            consul_import(startup.plugins).validate_stopped(startup.loaded.config.data_dir)
-            if awaits_move(startup.loaded.config.data_dir):
+        if not config.dev_mode:
+            consul_import(startup.plugins).validate_stopped(config.data_dir)
+            if awaits_move(config.data_dir):
                 _move_server(startup)
-        with early_sockets(startup.loaded.config) as sockets:
+        has_store = config.server and config.data_dir and not config.dev_mode
+        with (
+            early_sockets(config) as sockets,
+            lock_data_directory(Path(config.data_dir)) if has_store else nullcontext(),
+        ):
             # Clients can connect while the rest of the program loads.
             from registry.agent.process.main import run_agent
             from registry.http.front_ends import front_ends

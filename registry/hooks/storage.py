@@ -28,6 +28,7 @@ class StorageEngine(msgspec.Struct, frozen=True, kw_only=True):
 
     The agent adds the empty file `storage-engine-NAME` to the directory of a durable engine, and
     from then on opens the directory only with that engine. The engine must leave this file alone.
+    It needs no lock of its own, because a server locks its data directory.
     """
 
     name: str

@@ -190,7 +190,10 @@ class _StagedPages:
 
 
 class MemoryStore(_View):
-    """A store that loses everything when it is closed; `sync` has no effect."""
+    """A store that loses everything when it is closed; `sync` has no effect.
+
+    To make it durable, override `write` and `sync`. Your `write` sees every change, also a restore.
+    """
 
     __slots__ = ("_snapshots",)
 
@@ -225,14 +228,25 @@ class MemoryStore(_View):
         return staged
 
     def pairs_of(self, staged: Staged) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs that `stage` has collected, in order, for a subclass's `replace`."""
+        """Yield the pairs that `stage` has collected, in order."""
         assert isinstance(staged, _StagedPages)
         for page in staged.pages:
             yield from zip(page.keys, page.values, strict=True)
 
     def replace(self, before: Batch, staged: Staged) -> None:
         assert isinstance(staged, _StagedPages)
-        self.write(before)
+        if type(self).write is MemoryStore.write:
+            self.write(before)
+            self._insert(staged)
+        else:  # the subclass saves what its `write` gets, so nothing may bypass it
+            batch = Batch()
+            batch.extend(before)
+            for key, value in self.pairs_of(staged):
+                batch.put(key, value)
+            self.write(batch)
+        staged.discard()
+
+    def _insert(self, staged: _StagedPages) -> None:
         if not staged.pages:
             return
         view = self._open()
@@ -242,7 +256,6 @@ class MemoryStore(_View):
         left = list(self.scan(start, stop))
         view.delete_range(start, stop)
         view.insert(staged.pages)
-        staged.discard()
         for key, value in left:
             if self.get(key) is None:
                 view.put(key, value)

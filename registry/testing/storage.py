@@ -30,7 +30,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from registry.errors import Locked, OtherFormat, StorageError
+from registry.errors import OtherFormat, StorageError
 from registry.storage.format import FORMAT_KEY
 from registry.storage.sizes import KEY_BYTES, VALUE_BYTES, sizes_error
 from registry.storage.store import Batch, Reader, Store
@@ -432,12 +432,6 @@ class StoreContract:
             store.sync()
             store.close()
 
-    def test_a_second_open_raises_locked(self, store: Store, directory: Path) -> None:
-        self.only_durable()
-        with pytest.raises(Locked, match=str(directory)):
-            self.open(directory)
-        put(store, (b"k", b"the first one goes on"))
-
     def test_a_new_store_records_its_format(self, store: Store) -> None:
         self.only_durable()
         assert store.get(FORMAT_KEY) == str(FORMAT).encode()
@@ -484,12 +478,14 @@ class StoreContract:
             env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         )
         assert process.stdout is not None
+        wanted = rng.randint(1, 120)
         with process:
             # Kill the writer after a random number of acknowledgements, in the middle of later
             # writes.
-            lines = list(islice(process.stdout, rng.randint(1, 120)))
+            lines = list(islice(process.stdout, wanted))
             process.send_signal(signal.SIGKILL)
             lines += process.stdout.readlines()
         whole = [line for line in lines if line.endswith(b"\n")]
-        assert whole, "the writer died by itself"
+        if len(whole) < wanted:
+            pytest.fail("The writer has failed; its error is in the captured stderr", pytrace=False)
         return int(whole[-1])

@@ -84,7 +84,14 @@ class CrashWriter:
                 self.changed.notify_all()
 
 
+def _exit_with_error(failure: threading.ExceptHookArgs) -> None:
+    """Otherwise the writing thread, and the test, would wait forever for a failed sync."""
+    threading.__excepthook__(failure)
+    os._exit(1)
+
+
 def main() -> None:
+    threading.excepthook = _exit_with_error
     module, _, path = sys.argv[1].partition(":")
     opened: Any = reduce(getattr, path.split("."), importlib.import_module(module))
     CrashWriter(opened(Path(sys.argv[2]))).run()

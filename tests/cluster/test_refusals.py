@@ -138,6 +138,21 @@ def test_a_data_directory_in_use_is_rejected(intact: AgentProcess) -> None:
     assert intact.stop() == 0
 
 
+def test_an_engine_needs_no_lock_of_its_own(tmp_path: Path) -> None:
+    (tmp_path / "plugins").mkdir()
+    (tmp_path / "plugins" / "plain.py").write_text(
+        "from registry.hooks import MemoryStore, StorageEngine, hookimpl\n"
+        "@hookimpl\n"
+        "def registry_storage_engines():\n"
+        "    return [StorageEngine(name='plain', open=lambda _: MemoryStore())]\n"
+    )
+    flags = [f"-plugin-dir={tmp_path / 'plugins'}", "-storage-engine=plain"]
+    with AgentProcess(tmp_path / "first", arguments=["-server", "-bootstrap", *flags]) as first:
+        other = AgentProcess(tmp_path / "other", config={"data_dir": str(first.data_dir)})
+        line = refusal(*agent_arguments(other.root), *flags, cwd=other.root)
+        assert f"{first.data_dir}: in use by another process" in line
+
+
 def test_a_data_directory_of_a_newer_format_is_rejected(intact: AgentProcess) -> None:
     def stamp(number: int) -> None:
         store = RocksStore.open(intact.data_dir / "store")

@@ -14,13 +14,20 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from registry_sqlite import store as module
 from registry_sqlite.store import SqliteStore
 
-from registry.errors import Corrupt
+from registry.errors import Corrupt, Locked
 from registry.storage import Batch
 from registry.testing.storage import StoreContract, own, put
 
 
 class TestSqliteStore(StoreContract):
     engine = "registry_sqlite:open_store"
+
+
+def test_a_second_open_raises_locked(tmp_path: Path) -> None:
+    with contextlib.closing(SqliteStore.open(tmp_path)) as store:
+        with pytest.raises(Locked, match="in use by another process"):
+            SqliteStore.open(tmp_path)
+        put(store, (b"k", b"the first one goes on"))
 
 
 def test_a_damaged_file_raises_a_one_line_error(tmp_path: Path) -> None:

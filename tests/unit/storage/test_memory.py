@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+import pytest
+
 from registry.storage import Batch, Store
 from registry.storage.memory import MemoryStore
 from registry.testing.storage import StoreContract, put
@@ -15,6 +17,46 @@ class TestMemoryStore(StoreContract):
 
     def open(self, directory: Path) -> Store:
         return MemoryStore()
+
+
+class SavingStore(MemoryStore):
+    """The obvious subclass, which saves what its `write` gets."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.saved = MemoryStore()
+
+    def write(self, batch: Batch) -> None:
+        super().write(batch)
+        self.saved.write(batch)
+
+
+def test_a_subclass_saves_a_restore_without_knowing_of_it() -> None:
+    store = SavingStore()
+    put(store, (b"a", b"old"), (b"b", b"old"))
+    before = Batch()
+    before.delete(b"a")
+    store.replace(before, store.stage([(b"b", b"new"), (b"c", b"new")]))
+    assert dict(store.saved.scan(b"")) == dict(store.scan(b"")) == {b"b": b"new", b"c": b"new"}
+
+
+def test_the_contract_reports_a_sync_that_raises(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "full.py").write_text(
+        "from registry.storage.memory import MemoryStore\n"
+        "class Full(MemoryStore):\n"
+        "    def __init__(self, directory): super().__init__()\n"
+        "    def sync(self): raise ValueError('the map is full')\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+
+    class Contract(StoreContract):
+        engine = "full:Full"
+
+    with pytest.raises(pytest.fail.Exception, match="The writer has failed"):
+        Contract().test_a_killed_writer_loses_no_synced_batch(tmp_path)
+    assert "the map is full" in capfd.readouterr().err
 
 
 def test_snapshot_copies_only_the_pages_that_change() -> None:
