@@ -7,6 +7,7 @@ So the format can be checked without opening the store, which would write to the
 from __future__ import annotations
 
 import fcntl
+import logging
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,6 +17,8 @@ from registry.config.data_dir import LAYOUT_FILE, LAYOUT_PREFIX, SUBDIRECTORY, o
 from registry.errors import Locked, OtherFormat, StorageError
 from registry.runtime.private_files import make_private_directory, open_private, sync_directory
 from registry.values.wire.format import format_error
+
+logger = logging.getLogger("registry.agent")
 
 #: Files that only our agent writes. They tell our data directory from Consul's.
 _OWN_FILES = ("registrations", "check-states", "cluster-id", "node-id.crc")
@@ -62,7 +65,7 @@ def lock_data_directory(data_dir: Path) -> Iterator[None]:
     """Keep other servers out of the directory, whatever their storage engine. Raises `Locked`."""
     with ExitStack() as held:
         try:
-            make_private_directory(data_dir)
+            data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)  # Consul's keeps its mode
             descriptor = os.open(data_dir, os.O_RDONLY)
             held.callback(os.close, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -71,6 +74,8 @@ def lock_data_directory(data_dir: Path) -> Iterator[None]:
                 f"data directory {data_dir}: in use by another process: stop that one, or choose "
                 "another directory with -data-dir"
             ) from None
-        except OSError:
-            pass  # `prepare_data_directory` explains a directory that cannot be used
+        except OSError as error:
+            if os.path.isdir(data_dir):  # otherwise `prepare_data_directory` says what to do
+                text = "cannot lock the data directory, so start no second server in it: error=%s"
+                logger.warning(text, error)
         yield

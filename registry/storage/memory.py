@@ -192,7 +192,8 @@ class _StagedPages:
 class MemoryStore(_View):
     """A store that loses everything when it is closed; `sync` has no effect.
 
-    To make it durable, override `write` and `sync`. Your `write` sees every change, also a restore.
+    To make it durable, override `write` and `sync`. Your `write` sees every change. A restored
+    snapshot is one large batch, during which the agent answers nothing.
     """
 
     __slots__ = ("_snapshots",)

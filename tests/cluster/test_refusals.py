@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from registry.agent.data_directory import lock_data_directory
 from registry.storage.format import FORMAT, FORMAT_KEY
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
@@ -151,6 +152,12 @@ def test_an_engine_needs_no_lock_of_its_own(tmp_path: Path) -> None:
         other = AgentProcess(tmp_path / "other", config={"data_dir": str(first.data_dir)})
         line = refusal(*agent_arguments(other.root), *flags, cwd=other.root)
         assert f"{first.data_dir}: in use by another process" in line
+
+
+def test_the_lock_leaves_the_mode_of_consuls_directory(tmp_path: Path) -> None:
+    tmp_path.chmod(0o755)
+    with lock_data_directory(tmp_path):
+        assert tmp_path.stat().st_mode & 0o777 == 0o755
 
 
 def test_a_data_directory_of_a_newer_format_is_rejected(intact: AgentProcess) -> None:

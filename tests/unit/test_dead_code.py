@@ -11,7 +11,7 @@ from support.plugins.packages import REPOSITORY
 CALLED_FROM_OUTSIDE = {
     *("datagram_received", "error_received", "eof_received"),
     *("_start_asgi_task", "on_response_complete", "check_config"),
-    *("pairs_of", "kv_put", "kv_delete", "kv_list"),
+    *("kv_put", "kv_delete", "kv_list"),
 }
 
 

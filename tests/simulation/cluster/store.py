@@ -82,6 +82,11 @@ class SimulatedStore(MemoryStore):
         super().sync()
         self._disk.sync()
 
+    def replace(self, before: Batch, staged: Any) -> None:
+        self.write(before)
+        self.write(_puts(self.pairs_of(staged)))
+        staged.discard()
+
     def _show(self, batch: Batch) -> None:
         super().write(batch)
         hashes = self._hashes
