@@ -29,7 +29,7 @@ from registry.client import AgentUnreachable, ApiError
 from registry.testing.agent_cluster import AgentCluster, rpc_address
 from registry.testing.process import AgentProcess, wait_until
 from support.loads.history_load import WRITES, HistoryClient, HistoryLoad, wait_for_equal_state
-from support.loads.linearizability import Call, explain_violation
+from support.loads.linearizability import NEVER, Call, explain_violation
 from support.loads.recording import Recorder
 from support.network.netns import NamespaceNetwork, unavailable_reason
 from support.porcupine import Porcupine, register_calls
@@ -82,7 +82,7 @@ class FaultRounds:
             await self.load.progress()
             self._is_over = True  # a cancelled step would be missing from the history
         with closing(HistoryClient(self.load, self._cluster.clients[0])) as client:
-            await self.recorder.read_all(client.send_once)
+            await self.recorder.read_all(client.read_until_answered)
             for key in self.load.keys:
                 await client.succeed("consistent", key)
 
@@ -208,7 +208,7 @@ def test_real_faults_lose_nothing(tmp_path: Path) -> None:
                 assert rounds.recorder.violation() is None
                 assert {name: verdicts[name] for name in histories if verdicts[name] != "Ok"} == {}
                 wait_for_equal_state(cluster.servers)
-                assert_it_was_tried(rounds.timeline)
+                assert_it_was_tried(rounds)
 
                 stale = asyncio.run(run_with_stale_reads(cluster, network))
                 verdicts = porcupine.judge(_registers(stale))
@@ -227,26 +227,37 @@ def test_real_faults_lose_nothing(tmp_path: Path) -> None:
         pytest.skip(f"the other faults passed; skipped {faults.skipped}")
 
 
-def assert_it_was_tried(timeline: FaultTimeline) -> None:
+def assert_it_was_tried(rounds: FaultRounds) -> None:
     """Fail if the faults did not overlap, or if the cluster did little but refuse meanwhile.
 
     Each round has waited for successes through every agent. But its faults may leave no majority,
     so only ten rounds or more must have successes during the overlaps.
     """
+    timeline = rounds.timeline
     assert sum(end_s - start_s >= OVERLAP_S_MIN for start_s, end_s in timeline.overlaps()) == ROUNDS
     is_write = Counter(each.kind in WRITES for each in timeline.successes_in_overlaps())
     assert min(is_write[True], is_write[False]) >= 50 * (ROUNDS // 10), is_write
+    is_refused = lock_answers(rounds)
+    assert min(is_refused[True], is_refused[False]) >= 10 * (ROUNDS // 10), is_refused
+
+
+def lock_answers(rounds: FaultRounds) -> Counter[bool]:
+    """Count the refused (True) and the granted (False) requests for a lock."""
+    calls = (call for part in rounds.recorder.rounds for call in part.calls if call.end != NEVER)
+    return Counter(call.is_refused for call in calls if call.steps[0].verb == "lock")
 
 
 def describe(rounds: FaultRounds) -> list[str]:
     timeline = rounds.timeline
     overlaps = timeline.overlaps()
     is_write = Counter(each.kind in WRITES for each in timeline.successes_in_overlaps())
+    locks = lock_answers(rounds)
     calls = sum(len(part.calls) for part in rounds.recorder.rounds)
     return [
         f"{len(timeline.faults)} faults, REGISTRY_FAULT_SEED={SEED}",
         str(rounds.load),
         f"{len(overlaps)} overlaps of {sum(end - start for start, end in overlaps):.0f} s in all; "
         f"{is_write[False]} reads and {is_write[True]} writes succeeded within them",
-        f"{calls} calls in histories with locks and sessions (not drawn)",
+        f"{calls} calls in histories with locks and sessions (not drawn); "
+        f"{locks[False]} locks were granted, and {locks[True]} refused",
     ]

@@ -139,6 +139,15 @@ class HistoryClient:
                 return response.status, response.body
         return 0, b""
 
+    async def read_until_answered(self, method: str, path: str, body: str) -> tuple[int, bytes]:
+        """Like `send_once`, but repeat the request during an election, for at most a minute."""
+        async with asyncio.timeout(60):
+            while True:
+                status, answer = await self.send_once(method, path, body)
+                if 0 < status < 500:
+                    return status, answer
+                await asyncio.sleep(RETRY_PAUSE_S)
+
     async def _request(self, line: str, body: str) -> WireResponse:
         assert self._wire is not None
         head = f"{line} HTTP/1.1\r\nHost: {self._agent.address}\r\nContent-Length: {len(body)}"
