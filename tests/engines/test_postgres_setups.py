@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from registry.client import AgentUnreachable, ApiError
@@ -40,6 +42,14 @@ def problem_of(agent: AgentProcess) -> str:
         return ""
 
 
+def has_saved_generation(server: AgentProcess, generation: int) -> bool:
+    """Whether the server's write-ahead log has this as the highest generation of its database."""
+    saved = msgspec.msgpack.encode({"highest_generation": generation})[1:]  # without the map's head
+    with suppress(FileNotFoundError):  # the store has just replaced that log
+        return any(saved in each.read_bytes() for each in (server.data_dir / "store").glob("*.log"))
+    return False
+
+
 async def test_servers_share_two_backends_of_a_transaction_pooler(
     engine: RunningEngine, tmp_path: Path
 ) -> None:
@@ -71,6 +81,11 @@ def test_restarted_servers_do_not_return_to_the_former_primary(
             new.promote()
             wait_until(lambda: accepts(server, "after"), "a write on the promoted standby")
             wait_for_equal_state(cluster.servers)
+            # A server whose calls never failed needs up to 4 s to notice the failover.
+            wait_until(
+                lambda: all(has_saved_generation(each, 2) for each in cluster.servers),
+                "the failover on the disk of each server",
+            )
 
             # At first the servers find only the former primary.
             cluster.kill()
