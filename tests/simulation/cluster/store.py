@@ -83,6 +83,7 @@ class SimulatedStore(MemoryStore):
         self._disk.sync()
 
     def replace(self, before: Batch, staged: Any) -> None:
+        """Write two batches, unlike `MemoryStore`, so that a crash can leave `before` alone."""
         self.write(before)
         self.write(_puts(self.pairs_of(staged)))
         staged.discard()
