@@ -25,7 +25,10 @@ async def separate_servers(server: Server, pools: Pools, caller: Caller) -> list
     node = caller.agent.node_name
     if reason := server.bootstrap.waits_because:
         text = f"{node} is not part of a cluster yet: {reason}."
-        remedy = "Start the other servers, and compare their flags and join addresses."
+        if server.bootstrap.waits_for_leader:
+            remedy = "Keep it running, and check that the other servers have a leader."
+        else:
+            remedy = "Start the other servers, and compare their flags and join addresses."
         return [Finding(severity="note", text=text, remedy=remedy)]
     if not pools.has_started:
         return []

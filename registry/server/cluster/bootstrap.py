@@ -66,6 +66,8 @@ CAMPAIGNS = 4
 #: needs more attempts, because the other servers start later.
 SEEDED_CAMPAIGNS = 30
 
+_FOUND = "found a cluster to join, and waits for its leader to send the state"
+
 
 class Wait(msgspec.Struct, frozen=True):
     """Try again later."""
@@ -350,6 +352,11 @@ class Bootstrap(Inquiry):
         """Why this server is not part of a cluster yet, or "" if it is."""
         return self._logged_reason if self.consensus.is_blank else ""
 
+    @property
+    def waits_for_leader(self) -> bool:
+        """Whether this server has found a cluster, and only lacks the state from its leader."""
+        return self.waits_because.startswith(_FOUND)
+
     async def round(self) -> bool:
         # Read this before the questions, so that each server that the joins have found is asked.
         has_tried_joins = self.has_tried_joins.is_set()
@@ -408,8 +415,7 @@ class Bootstrap(Inquiry):
     async def _join(self, decision: Join) -> None:
         await self.consensus.adopt_cluster(decision.cluster_id)
         self._has_found_cluster = True
-        name = decision.cluster_id or "unnamed"
-        text = f"found a cluster to join, which needs a leader to add this server: cluster={name}"
+        text = f"{_FOUND}: cluster={decision.cluster_id or 'unnamed'}"
         if text != self._logged_reason:
             self._logged_reason = text
             logger.info("%s", text)

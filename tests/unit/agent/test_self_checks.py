@@ -211,6 +211,15 @@ async def test_a_client_with_another_authority_is_not_green(
         assert await agent.run_command(ROOT, "status") == 3
 
 
+async def test_a_server_without_a_cluster_is_told_to_look_for_the_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "CHECK_S", 0.3)  # the checks that need a leader wait in vain
+    async with member(tmp_path, {"server": True, "bootstrap_expect": 3}, None) as alone:
+        found = await Guarded(alone).until(PATH, lambda it: "1 of 3 expected" in str(it))
+    assert any("Start the other servers" in each["Remedy"] for each in found)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "shared"])
 async def test_a_blank_server_is_said_to_wait_for_the_state(
@@ -257,7 +266,9 @@ async def test_a_blank_server_is_said_to_wait_for_the_state(
         stack.callback(may_write.set)
         stack.callback(may_install.set)
 
-        seen = texts(await agent.until(PATH, lambda it: "and has 0% of" in texts(it)))
+        findings = await agent.until(PATH, lambda it: "and has 0% of" in texts(it))
+        assert not any("Start the other servers" in each["Remedy"] for each in findings)
+        seen = texts(findings)
         assert "b waits for a copy of the state." in seen
         assert "cannot reach the leader" not in seen
         await until(lambda: "no vote, because it waits for a copy of the state" in caplog.text)
