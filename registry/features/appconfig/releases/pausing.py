@@ -170,8 +170,8 @@ def _pause(attempt: Attempt, draft: AppDraft) -> None:
         draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
     text = (
         "new files are now paused, so that no commit brings the rolled-back values back. "
-        "Revert or correct these values in your files, and apply or push that change. After a "
-        "correction, the result names one more step"
+        "Revert or correct these values in your files, and apply or push that change. A revert "
+        "ends the pause; after a correction, the result says how to release the files"
     )
     attempt.plan.warnings.append(f"{draft.app}: {text}")
 
