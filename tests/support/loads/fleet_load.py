@@ -58,7 +58,15 @@ def resolve(agent: AgentProcess, service: str) -> set[str] | str:
     """Return the addresses of a service, or "SERVFAIL", or "no answer"."""
     question = dns.message.make_query(f"{service}.service.consul", "A")
     try:
-        answer = dns.query.udp(question, agent.address, DNS_TIMEOUT_S, agent.ports["dns"])
+        # The late answer to an earlier question may reach a port that is used again.
+        answer = dns.query.udp(
+            question,
+            agent.address,
+            DNS_TIMEOUT_S,
+            agent.ports["dns"],
+            ignore_unexpected=True,
+            ignore_errors=True,
+        )
     except (dns.exception.Timeout, OSError):
         return "no answer"
     if answer.rcode() == dns.rcode.SERVFAIL:
