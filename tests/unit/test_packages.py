@@ -120,11 +120,11 @@ def test_the_image_leaves_out_the_packages_that_are_no_plugins() -> None:
 
 
 @pytest.mark.parametrize("project", PROJECTS[:-1], ids=lambda path: path.parent.name)
-def test_our_packages_have_one_version(project: Path) -> None:
-    stated = {tomllib.loads(project.read_text())["project"]["version"]}
-    for module in project.parent.glob("registry*/__init__.py"):
-        stated |= set(re.findall(r'(?m)^__version__ = "(.*)"', module.read_text()))
-    assert stated == {__version__}
+def test_each_of_our_packages_states_our_version_once(project: Path) -> None:
+    """A package's folder can be installed without the others, so it needs the number itself."""
+    (module,) = project.parent.glob("registry*/__init__.py")
+    text = project.read_text() + module.read_text()
+    assert re.findall(r'(?m)^(?:version|__version__) = "(.*)"', text) == [__version__]
 
 
 def test_the_agent_knows_the_plugins_that_are_released_with_it() -> None:

@@ -29,8 +29,6 @@ from .status import Report, Verdict
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-__version__ = "0.11.0"
-
 
 async def _lead(context: PluginContext, term: int) -> None:
     await context.state.lead(term)

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from registry.hooks import DiscoveryProvider, hookimpl
 
-__version__ = "0.11.0"
-
 
 @hookimpl
 def registry_discovery_providers() -> list[DiscoveryProvider]:

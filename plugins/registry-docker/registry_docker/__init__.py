@@ -12,8 +12,6 @@ from registry.hooks import PluginContext, ServiceSource, SourcedService, hookimp
 
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 
 @hookimpl
 def registry_settings() -> type[Settings]:

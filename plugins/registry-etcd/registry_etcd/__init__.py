@@ -8,8 +8,6 @@ from registry.hooks import ExternalLog, LogEngine, hookimpl
 
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 __all__ = ["Settings", "open_log"]
 
 

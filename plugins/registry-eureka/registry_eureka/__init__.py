@@ -19,8 +19,6 @@ from registry.plugin_api import Rule
 from . import reads, writes
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 _ONE = "/apps/{app}/{id}"
 _OPERATIONS = (
     ("GET", "/apps", reads.applications),

@@ -25,8 +25,6 @@ from .settings import Settings
 if TYPE_CHECKING:
     from .following import Followers
 
-__version__ = "0.11.0"
-
 
 async def _lead(context: PluginContext, term: int) -> None:
     await context.state.lead()

@@ -13,8 +13,6 @@ from registry.plugin_api import Rule, task_group
 
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 
 async def _lead(context: PluginContext, term: int) -> None:
     from .mirror import Mirror  # imported here: it loads the client library

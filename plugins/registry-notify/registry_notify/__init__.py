@@ -14,8 +14,6 @@ from .following import follow_timeline
 from .sending import send_messages
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 
 @hookimpl
 def registry_settings() -> type[Settings]:

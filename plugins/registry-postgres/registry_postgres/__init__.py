@@ -6,8 +6,6 @@ from registry.hooks import ExternalLog, LogEngine, hookimpl
 
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 
 def open_log(settings: Settings, name: str) -> ExternalLog:
     try:

@@ -6,8 +6,6 @@ from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict
 
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 INTERVAL_S = 10.0
 
 

@@ -9,8 +9,6 @@ from registry.hooks import HttpRoute, hookimpl
 from .endpoints import routes
 from .settings import Settings
 
-__version__ = "0.11.0"
-
 
 class _Paths(Router):
     """Read a configuration with a path of Spring Cloud Config, such as `APP/PROFILES`."""

@@ -10,8 +10,6 @@ from registry.hooks import StorageEngine, hookimpl
 if TYPE_CHECKING:
     from .store import SqliteStore
 
-__version__ = "0.11.0"
-
 
 def open_store(directory: Path) -> SqliteStore:
     from .store import SqliteStore  # imported here: only servers on this engine load SQLite

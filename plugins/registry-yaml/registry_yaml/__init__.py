@@ -8,8 +8,6 @@ from typing import Any
 
 from registry.hooks import DefinitionSource, hookimpl
 
-__version__ = "0.11.0"
-
 
 def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
     from . import readers  # imported here: only agents with such files load the parsers
