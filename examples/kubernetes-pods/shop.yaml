@@ -46,7 +46,7 @@ spec:
       containers:
         - name: shop
           # Any image that has your program and the command `registry`.
-          image: images.example.com/registry:0.11.0
+          image: images.example.com/registry:VERSION
           args:
             - registry
             - appconfig

@@ -25,12 +25,12 @@ import subprocess
 import sys
 import tarfile
 import time
-import tomllib
 from collections.abc import Iterator, Sequence
 from importlib.metadata import distributions
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from registry import __version__
 from tools.releases.dist import REPOSITORY, build_wheels
 
 #: Of the versions that we test, the one whose support ends last.
@@ -60,8 +60,7 @@ _UNUSED_FILES = (
 
 def build_archive(target: Path, requirements: Sequence[str] = ()) -> Path:
     """Build the archive and its checksum in the directory `target`, and return the archive."""
-    version = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["version"]
-    name = f"registry-{version}-{time.strftime('%Y%m%d%H%M%S', time.gmtime())}"
+    name = f"registry-{__version__}-{time.strftime('%Y%m%d%H%M%S', time.gmtime())}"
     with TemporaryDirectory() as directory:
         root = Path(directory).resolve() / name
         print(f"Installing Python {PYTHON}...", flush=True)
