@@ -12,6 +12,7 @@ from registry.raft.shell.transitions import Transitions
 from registry.server.cluster.rejoin import Rejoin
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.network import ServerNetwork
+from registry.storage.rocks import RocksStore
 
 DISK_RULES = {
     "clone-greeting": Rule(
@@ -67,6 +68,11 @@ DISK_RULES = {
         "a follower keeps the snapshots that it has installed",
         [(GroupCommit._complete, "self._compaction.drop_snapshot(ready.snapshot)", "pass")],
         Seed(2, "--seconds 10 --servers 3 --engine raft --faults broken_snapshot"),
+    ),
+    "log-sync": Rule(
+        "a write is acknowledged while only the kernel has it",
+        [(RocksStore.sync, "flush_wal(True)", "flush_wal(False)")],
+        "storage/test_rocks.py::test_failed_sync_is_final",
     ),
     "record-checksum": Rule(
         "an agent accepts a registration with a flipped bit",

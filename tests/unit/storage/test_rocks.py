@@ -396,14 +396,15 @@ def test_new_directory_on_a_full_disk(small_disk: Path) -> None:
 
 
 class DiskThatFailsOnce:
-    """A database whose first `flush_wal` fails, as after a write error of the device."""
+    """A database whose first fdatasync fails, as after a write error of the device."""
 
     def __init__(self, database: object) -> None:
         self.database = database
         self.failed = False
 
     def flush_wal(self, sync: bool) -> None:
-        if not self.failed:
+        """Without `sync`, RocksDB only hands the log to the kernel, which reports no error yet."""
+        if sync and not self.failed:
             self.failed = True
             raise Exception("IO error: While fdatasync: 000004.log: Input/output error")
 
@@ -412,7 +413,10 @@ class DiskThatFailsOnce:
 
 
 def test_failed_sync_is_final(tmp_path: Path) -> None:
-    """The kernel may have dropped the pages, so a later success would prove nothing (R-8)."""
+    """The kernel may have dropped the pages, so a later success would prove nothing (R-8).
+
+    This also shows that `sync` waits for the device, and not only for the kernel.
+    """
     with contextlib.closing(RocksStore.open(tmp_path)) as store:
         store._database = DiskThatFailsOnce(store._database)
         put(store, (b"k", b"v"))
