@@ -96,6 +96,10 @@ class FirstSlice:
 
         return chain.from_iterable(runs())  # runs no Python code for most rows
 
+    def step(self) -> None:
+        """Raise `TakesLong` if the read has used up its time. For reads that do not scan."""
+        self._look_at_clock()
+
     def _look_at_clock(self) -> None:
         now_s = time.perf_counter()
         if not self._look_s:

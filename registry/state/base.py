@@ -8,13 +8,24 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 # again for each subclass, which slows down the start of a server.
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    NamedTuple,
+    Protocol,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 import msgspec
 
 from registry.acl.filtering import Filtered
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.acl.declarations import validate_declared
+from registry.state.acl.declarations import unfiltered, validate_declared
 from registry.state.overlay import Overlay
 from registry.state.tables import PlainRows, index_row
 from registry.state.topics import Topic
@@ -368,9 +379,20 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
         super().__init_subclass__()
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "run_as", "rows", "rows_as"}:
             validate_declared(cls, Query, "authorize", "visible")
+            if cls._filters_a_finished_list():
+                raise TypeError(
+                    f"{cls.__name__} would keep the rows that a token may not read: "
+                    "filter them in `run_as` while you scan, or make it a `Listing`"
+                )
         cls.kept = vars(cls).get("kept")
         if cls.kept and not cls._can_block():
             raise TypeError(f"{cls.__name__} is kept, so it must declare `waits_for` or `topics`")
+
+    @classmethod
+    def _filters_a_finished_list(cls) -> bool:
+        results = (each for base in vars(cls).get("__orig_bases__", ()) for each in get_args(base))
+        is_list = any(get_origin(each) in (list, dict) for each in results)
+        return is_list and cls.run_as is Query.run_as and cls.visible is not unfiltered
 
     @classmethod
     def _can_block(cls) -> bool:
@@ -432,7 +454,9 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, T_co]:
         """Like `run`, but return only what the token may see.
 
-        A query that counts or merges rows overrides this method, to filter before it counts.
+        This default filters the finished value, which suits a single record. A query that scans
+        overrides it and drops each hidden row at once. Otherwise a caller without any right could
+        make the server hold a whole table.
         """
         index, value = self.run(reader)
         if value is None or type(value) is Refused:

@@ -427,9 +427,13 @@ def all_locks(reader: Reader) -> Iterator[tuple[str, bytes]]:
     return ((session.decode(), key) for session, key in _locks_under(reader, b""))
 
 
-def held_keys(reader: Reader, session: str, limit: int | None = None) -> list[bytes]:
+def scan_held_keys(reader: Reader, session: str, limit: int | None = None) -> Iterator[bytes]:
     """The keys that the session has locked, in key order; at most `limit`."""
-    return [key for key, _ in rows_under(reader, _lock_row(session, b""), limit=limit)]
+    return (key for key, _ in rows_under(reader, _lock_row(session, b""), limit=limit))
+
+
+def held_keys(reader: Reader, session: str, limit: int | None = None) -> list[bytes]:
+    return list(scan_held_keys(reader, session, limit))
 
 
 def release_keys(tx: Transaction, session: str, release: LockRelease) -> None:

@@ -141,7 +141,7 @@ class HeldLocks(Query[list[Held]], tag="kv-held-locks", frozen=True, kw_only=Tru
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Held]]:
         locks: Iterator[tuple[str, bytes]]
         if self.session:
-            locks = ((self.session, key) for key in kv.held_keys(reader, self.session))
+            locks = ((self.session, key) for key in kv.scan_held_keys(reader, self.session))
         else:
             locks = kv.all_locks(reader)
         readable = (lock for lock in locks if permissions.allows("key", lock[1], "read"))

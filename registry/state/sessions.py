@@ -336,8 +336,8 @@ class SessionList(Query[list[Session]], tag="session-list", frozen=True, kw_only
     authorize = any_token
     visible = rows_where(_may_read)
 
-    def run(self, reader: Reader) -> tuple[int, list[Session]]:
-        return max_index(reader, _INDEX), list(SESSIONS.scan(reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
+        return max_index(reader, _INDEX), self.visible(permissions, SESSIONS.scan(reader))
 
 
 class SessionsOfNode(Query[list[Session]], tag="session-node", frozen=True, kw_only=True):
@@ -353,8 +353,9 @@ class SessionsOfNode(Query[list[Session]], tag="session-node", frozen=True, kw_o
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and hides_name(permissions, "session", self.node)
 
-    def run(self, reader: Reader) -> tuple[int, list[Session]]:
-        return max_index(reader, _INDEX), list(sessions_of_node(reader, self.node))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
+        found = sessions_of_node(reader, self.node)
+        return max_index(reader, _INDEX), self.visible(permissions, found)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (node_sessions_topic(self.node),)
@@ -368,9 +369,9 @@ class SessionsWithTtl(Query[list[Session]], tag="session-ttl-list", frozen=True,
     authorize = any_token
     visible = rows_where(_may_read)
 
-    def run(self, reader: Reader) -> tuple[int, list[Session]]:
-        found = [session for session in SESSIONS.scan(reader) if session.ttl_ns]
-        return max_index(reader, _INDEX), found
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
+        found = (session for session in SESSIONS.scan(reader) if session.ttl_ns)
+        return max_index(reader, _INDEX), self.visible(permissions, found)
 
 
 @Invariants

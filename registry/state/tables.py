@@ -65,10 +65,10 @@ class Table(Generic[T]):
         rows = prefixes_of(reader, self.prefix, plain, encode=encode_part, decode=decode_part)
         return next((self.decode(raw) for raw in rows), None)
 
-    def scan(self, reader: Reader, *parts: str) -> Iterator[T]:
+    def scan(self, reader: Reader, *parts: str, reverse: bool = False) -> Iterator[T]:
         """The records whose key starts with these complete parts."""
         start = self.key(*parts)
-        for _, raw in reader.scan(start, prefix_stop(start)):
+        for _, raw in reader.scan(start, prefix_stop(start), reverse=reverse):
             yield self.decode(raw)
 
 

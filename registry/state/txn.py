@@ -7,8 +7,10 @@ are valid do they run, in order; each sees the changes of the earlier ones.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from itertools import chain
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Container, Iterable, Sequence
+from functools import partial
+from itertools import chain, starmap
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -33,11 +35,15 @@ from registry.state.catalog.records import (
     get_node_by_id,
     get_service,
 )
+from registry.state.key_listings import KvList
 from registry.state.kv import KeyCommand, KeyWrite, KvEntry
+from registry.state.level import state_level
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
+from registry.storage.throttled import step, through
 from registry.values.catalog import Check, Node, Service
 from registry.values.fields.bounds import Bound, Unsigned
+from registry.values.fields.levels import Since
 from registry.values.sizes import limits
 from registry.values.text.quote import quote
 from registry.values.text.uuids import strict_uuid_error
@@ -46,17 +52,21 @@ from registry.words import Access, Verb
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = limits.TRANSACTION.maximum
 #: Limits for get-tree in a transaction that writes: every server reads these keys while it applies
-#: the command.
+#: the command. In a transaction that only reads, they limit the results that repeat earlier ones.
 READ_KEYS_MAX: Final = 4096
 READ_BYTES_MAX: Final = 4 << 20
 #: The most bytes that a transaction's gets may return. With the default limit on values, it is
 #: never reached.
 GET_BYTES_MAX: Final = 144 << 20
 
+#: The feature level of `Txn.hidden`.
+_HIDDEN_LEVEL: Final = 4
+
 TOO_MANY: Final = "Transaction contains too many operations"
 
 #: The verbs that store the value of their operation.
 _VALUE_VERBS: Final[frozenset[Verb]] = frozenset({"set", "cas", "lock", "unlock"})
+_GETS: Final[frozenset[Verb]] = frozenset({"get", "get-tree"})
 _KV_WRITES: Final = _VALUE_VERBS | {"delete", "delete-tree", "delete-cas"}
 
 #: The key permission that each verb needs; "" means that only its results are filtered. Unlisted
@@ -203,7 +213,7 @@ def _visible_results(
     return TxnOutcome(tuple(rows), value.errors)
 
 
-def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool) -> bool:
+def _may_read(permissions: Permissions, row: Result, *, writes_catalog: bool = False) -> bool:
     if isinstance(row, KvResult):
         return permissions.allows("key", row.key, "read")
     if isinstance(row, Node):
@@ -220,6 +230,8 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
     """Run all operations or, if one fails, undo them. Returns a `TxnOutcome`."""
 
     operations: Annotated[tuple[TxnOperation, ...], Bound(max_length=OPERATIONS_MAX)]
+    #: The positions of the reads whose results the token may not see. `apply` keeps none of them.
+    hidden: Annotated[tuple[int, ...], Since(_HIDDEN_LEVEL)] = ()
 
     is_contested = has_dry_run = True
     rpc_name = "Txn.Apply"
@@ -236,13 +248,27 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
             if isinstance(op, KvOperation) and op.verb in _KV_WRITES
         ]
 
+    def for_token(self, permissions: Permissions, reader: Reader) -> Txn:
+        """Return the transaction with `hidden` filled in, if the state's level allows that."""
+        if not any(op.verb in _GETS for op in self.operations):
+            return self
+        hidden = (at for at, op in enumerate(self.operations) if _is_hidden(permissions, op))
+        return replace(self, hidden=tuple(hidden)) if state_level(reader) >= _HIDDEN_LEVEL else self
+
     def apply(self, tx: Transaction) -> TxnOutcome:
         # First release any locks that ended sessions still have on these keys.
         if kv.has_ended_locks(tx):
             for operation in self.operations:
                 if isinstance(operation, KvOperation):
                     kv.entry_to_change(tx, operation.key)
-        outcome = _too_large_to_read(tx, self.operations) or _run(tx, self.operations)
+        hidden = frozenset(self.hidden)
+
+        def run_one(position: int, op: TxnOperation) -> _Outcome:
+            return _run_hidden(tx, op) if position in hidden else _run_one(tx, op)
+
+        outcome = _too_large_to_read(tx, self.operations, hidden) or _run(
+            tx, self.operations, run_one
+        )
         if outcome.errors:
             tx.undo()
         return outcome
@@ -263,7 +289,9 @@ def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
 class TxnRead(Query[TxnOutcome], tag="txn-read", frozen=True, kw_only=True):
     """Run a transaction that only reads. Returns a `TxnOutcome`.
 
-    The result has no index, because transactions do not block.
+    The result has no index, because transactions do not block. Each key is read once, however many
+    trees have it, and results that repeat earlier ones are limited. So the answer is never much
+    larger than the data that the token may read.
     """
 
     operations: tuple[TxnOperation, ...]
@@ -272,25 +300,111 @@ class TxnRead(Query[TxnOutcome], tag="txn-read", frozen=True, kw_only=True):
     authorize = _authorize_each
     visible = _visible_results
 
-    def run(self, reader: Reader) -> tuple[int, TxnOutcome]:
+    def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
+        return any(_is_hidden(permissions, op) for op in self.operations)
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TxnOutcome]:
         if len(self.operations) > OPERATIONS_MAX:
             return 0, TxnOutcome(errors=(TxnError(OPERATIONS_MAX, TOO_MANY),))
-        return 0, _run(Transaction(reader), self.operations)
+        tx = Transaction(reader)
+        trees = _readable_keys(permissions, reader, _trees(self.operations).values())
+        repeats = _Repeats()
+
+        def run_one(position: int, op: TxnOperation) -> _Outcome:
+            step(reader)  # each operation may read a large record
+            if _is_hidden(permissions, op):
+                return _run_hidden(tx, op)
+            if isinstance(op, KvOperation) and op.verb == "get-tree":
+                return repeats.counted(through(reader, _below(trees, op.key)))
+            if isinstance(found := _run_one(tx, op), Refused):
+                return found
+            return repeats.counted(filter(partial(_may_read, permissions), found))
+
+        return 0, _run(tx, self.operations, run_one)
 
 
-def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome | None:
+def _is_hidden(permissions: Permissions, op: TxnOperation) -> bool:
+    """Whether the operation gets keys of which the token may read none."""
+    if not isinstance(op, KvOperation) or op.verb not in _GETS:
+        return False
+    if op.verb == "get-tree":
+        return permissions.hides_all("key", op.key)
+    return not permissions.would_allow("key", op.key, "read")
+
+
+def _trees(operations: Sequence[TxnOperation]) -> dict[int, bytes]:
+    """The prefix of each valid get-tree, by its position."""
+    return {
+        position: op.key
+        for position, op in enumerate(operations)
+        if isinstance(op, KvOperation) and op.verb == "get-tree" and op.key
+    }
+
+
+def _readable_keys(
+    permissions: Permissions, reader: Reader, prefixes: Iterable[bytes]
+) -> list[KvResult]:
+    """Read the keys that have any of the prefixes and that the token may read, in key order."""
+    found: list[KvResult] = []
+    outer = None
+    for prefix in sorted(prefixes):
+        if outer is None or not prefix.startswith(outer):
+            outer = prefix
+            found += starmap(KvResult, KvList(prefix=prefix).rows_as(permissions, reader))
+    return found
+
+
+def _below(keys: list[KvResult], prefix: bytes) -> list[KvResult]:
+    def start_of(row: KvResult) -> bytes:
+        return row.key[: len(prefix)]
+
+    return keys[bisect_left(keys, prefix, key=start_of) : bisect_right(keys, prefix, key=start_of)]
+
+
+class _Repeats:
+    """Counts the results of a transaction that an earlier operation has returned too."""
+
+    def __init__(self) -> None:
+        self._seen = set[object]()
+        self._rows = 0
+        self._size = 0
+
+    def counted(self, rows: Iterable[Result]) -> list[Result]:
+        """Return the rows. Raises `_TooMuch` if the repeated ones exceed the limits."""
+        found = []
+        for row in rows:
+            found.append(row)
+            if (name := _name_of(row)) not in self._seen:
+                self._seen.add(name)
+                continue
+            self._rows += 1
+            self._size += len(msgspec.msgpack.encode(row))
+            if self._rows > READ_KEYS_MAX or self._size > READ_BYTES_MAX:
+                raise _TooMuch(
+                    f"the operations return the same data again (more than {READ_KEYS_MAX} results "
+                    f"or {READ_BYTES_MAX >> 20} MiB); ask for each key or tree only once"
+                )
+        return found
+
+
+def _name_of(row: Result) -> object:
+    if isinstance(row, KvResult):
+        return row.key
+    return type(row), row.node, row.check_id if isinstance(row, Check) else row.id
+
+
+class _TooMuch(Exception):
+    """Ends a transaction whose results exceed a limit. The text is the operation's error."""
+
+
+def _too_large_to_read(
+    tx: Transaction, operations: Sequence[TxnOperation], hidden: Container[int]
+) -> TxnOutcome | None:
     """The error if all get-tree operations together read more than is allowed, or None."""
-    trees = [
-        (place, operation.key)
-        for place, operation in enumerate(operations)
-        if isinstance(operation, KvOperation) and operation.verb == "get-tree" and operation.key
-    ]
-    if not trees:
-        return None
     keys = 0
     size = 0
-    for place, prefix in trees:
-        for _, raw in rows_under(tx, kv.ENTRIES, prefix):
+    for place, prefix in _trees(operations).items():
+        for _, raw in () if place in hidden else rows_under(tx, kv.ENTRIES, prefix):
             keys = keys + 1
             size = size + len(raw)
             if keys > READ_KEYS_MAX or size > READ_BYTES_MAX:
@@ -302,7 +416,11 @@ def _too_large_to_read(tx: Transaction, operations: Sequence[TxnOperation]) -> T
     return None
 
 
-def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
+def _run(
+    tx: Transaction,
+    operations: Sequence[TxnOperation],
+    run_one: Callable[[int, TxnOperation], _Outcome],
+) -> TxnOutcome:
     prepared: list[Any] = [
         _prepare_kv(tx, op) if isinstance(op, KvOperation) else _prepare(op) for op in operations
     ]
@@ -310,20 +428,33 @@ def _run(tx: Transaction, operations: Sequence[TxnOperation]) -> TxnOutcome:
         return _failure(prepared)
     results: list[Any] = []
     got_bytes = 0
-    for op in prepared:
-        if not isinstance(op, KvOperation):
-            results.append(_run_in_catalog(tx, op))
-        elif op.verb == "get":
-            results.append(found := _read_key(tx, op))
-            got_bytes += len(found[0].entry.value) if isinstance(found, list) else 0
+    try:
+        for position, op in enumerate(prepared):
+            found = run_one(position, op)
+            if op.verb == "get" and isinstance(found, list):
+                got_bytes += sum(len(it.entry.value) for it in found if isinstance(it, KvResult))
             if got_bytes > GET_BYTES_MAX:
-                what = f"the values exceed {GET_BYTES_MAX >> 20} MiB; get fewer keys at a time"
-                return _failure([*results[:-1], Refused(what)])
-        else:
-            results.append(_write_key(tx, op) if op.verb in _KV_WRITES else _read_key(tx, op))
+                raise _TooMuch(
+                    f"the values exceed {GET_BYTES_MAX >> 20} MiB; get fewer keys at a time"
+                )
+            results.append(found)
+    except _TooMuch as error:
+        return _failure([*results, Refused(str(error))])
     if Refused in map(type, results):
         return _failure(results)
     return TxnOutcome(results=tuple(chain.from_iterable(results)))
+
+
+def _run_one(tx: Transaction, op: TxnOperation) -> _Outcome:
+    if not isinstance(op, KvOperation):
+        return _run_in_catalog(tx, op)
+    return _write_key(tx, op) if op.verb in _KV_WRITES else _read_key(tx, op)
+
+
+def _run_hidden(tx: Transaction, op: TxnOperation) -> _Outcome:
+    """Run an operation and drop its results. As in Consul, a get of a missing key still fails."""
+    found = [] if op.verb == "get-tree" else _run_one(tx, op)
+    return found if isinstance(found, Refused) else []
 
 
 def _failure(results: Sequence[object]) -> TxnOutcome:

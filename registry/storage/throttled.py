@@ -44,3 +44,9 @@ def through(reader: Reader, rows: Iterable[T]) -> Iterable[T]:
     """Iterate over `rows`, with pauses for the event loop if `reader` is throttled."""
     paced: Callable[[Iterable[T]], Iterable[T]] = getattr(reader, "through", iter)
     return paced(rows)
+
+
+def step(reader: Reader) -> None:
+    """End a read's first slice if its time is up. Call it between lookups of large records."""
+    if paced := getattr(reader, "step", None):
+        paced()

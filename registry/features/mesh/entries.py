@@ -241,8 +241,8 @@ class ListConfigEntries(Query[list[ConfigEntry]], tag="config-list", frozen=True
     authorize = any_token
     visible = rows_where(_may_read_entry)
 
-    def run(self, reader: Reader) -> tuple[int, list[ConfigEntry]]:
-        return max_index(reader, _INDEX), list(ENTRIES.scan(reader, self.kind))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ConfigEntry]]:
+        return max_index(reader, _INDEX), self.visible(permissions, ENTRIES.scan(reader, self.kind))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_kind_topic(self.kind),)

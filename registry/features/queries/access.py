@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -39,11 +40,11 @@ def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> Prep
 
 
 def listed_queries(
-    self: Any, permissions: Permissions, value: list[PreparedQuery]
+    self: Any, permissions: Permissions, value: Iterable[PreparedQuery]
 ) -> list[PreparedQuery]:
     """Filter a list of queries. Stored tokens and unnamed queries need acl write."""
     if permissions.would_allow("acl", "", "write"):
-        return value
+        return list(value)
     named = filter(has_name, value)
     return [without_token(each) for each in named if permissions.allows("query", each.name, "read")]
 

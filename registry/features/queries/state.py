@@ -18,7 +18,7 @@ from functools import partial
 
 import msgspec
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.queries.access import (
     listed_queries,
     one_query,
@@ -45,7 +45,7 @@ from registry.state.base import (
 )
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceSelection, health_where
-from registry.state.catalog.lookup import find_instances, has_meta, instance_topics
+from registry.state.catalog.lookup import has_meta, instance_topics
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import WARM_TOPIC, fold
 from registry.state.invariants import Invariants, assert_index, assert_keyed
@@ -235,8 +235,8 @@ class ListQueries(DiscoveryQuery[list[PreparedQuery]], tag="query-list", frozen=
     authorize = any_token
     visible = listed_queries
 
-    def run(self, reader: Reader) -> tuple[int, list[PreparedQuery]]:
-        return max_index(reader, _INDEX), list(QUERIES.scan(reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[PreparedQuery]]:
+        return max_index(reader, _INDEX), self.visible(permissions, QUERIES.scan(reader))
 
 
 class GetQuery(
@@ -356,14 +356,23 @@ class ExecuteQuery(
         return query.token if isinstance(query, PreparedQuery) else ""
 
     def run(self, reader: Reader) -> tuple[int, Execution | Refused | None]:
+        return 0, self._execute(ALL_PERMISSIONS, reader)
+
+    def run_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, Execution | Refused | None]:
+        found = self._execute(permissions, reader)
+        return 0, self.visible(permissions, found) if isinstance(found, Execution) else found
+
+    def _execute(self, permissions: Permissions, reader: Reader) -> Execution | Refused | None:
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
-            return 0, query
+            return query
         near = self._near(query)
-        found = run_query(reader, query, connect=self.connect)
+        found = run_query(reader, query, permissions, connect=self.connect)
         coordinates.sort_by_distance(reader, near, found.instances, lambda each: each.node.node)
         _put_first(near, found.instances)
-        return 0, found
+        return found
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         query = resolve(reader, self.name, self.segment)
@@ -398,6 +407,10 @@ class RunQuery(Query[Execution], tag="query-run", frozen=True, kw_only=True):
 
     def run(self, reader: Reader) -> tuple[int, Execution]:
         return 0, run_query(reader, self.query, connect=self.connect)
+
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Execution]:
+        found = run_query(reader, self.query, permissions, connect=self.connect)
+        return 0, self.visible(permissions, found)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         wanted = self.query.service
@@ -459,12 +472,19 @@ def _put_first(near: str, found: list[InstanceHealth]) -> None:
             return
 
 
-def run_query(reader: Reader, query: PreparedQuery, *, connect: bool) -> Execution:
-    """Find the healthy instances that match the conditions."""
+def run_query(
+    reader: Reader,
+    query: PreparedQuery,
+    permissions: Permissions = ALL_PERMISSIONS,
+    *,
+    connect: bool,
+) -> Execution:
+    """Find the healthy instances that match the conditions, and that the token may read."""
     wanted = query.service
     connect = connect or query.service.connect
-    services = find_instances(reader, wanted.service, connect=connect)
-    found = health_where(reader, wanted.service, services, partial(_fits, wanted), connect=connect)
+    found = health_where(
+        permissions, reader, wanted.service, partial(_fits, wanted), connect=connect
+    )
     return _execution(query, [it for it in found if has_meta(it.node.meta, wanted.node_meta or {})])
 
 

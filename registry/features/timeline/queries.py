@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Generator, Iterable, Iterator
-from functools import cache, partial
+from functools import lru_cache, partial
 from itertools import islice, takewhile
 from typing import ClassVar, Final
 
@@ -41,6 +41,9 @@ LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)
 
 #: The maximum page size. The server enforces it even if an agent asks for more.
 LIMIT_MAX: Final = 1000
+
+#: For how many nodes a read remembers since when they have the service.
+_CACHED_NODES_MAX: Final = 64
 
 KEY_KINDS: Final = ("key", "lock", "release", "commit")
 #: Entries of these kinds may be about a whole zone, instead of a node or service.
@@ -142,7 +145,8 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
                 for each in merged
                 if each.kind not in KEY_KINDS or permissions.would_allow("key", each.key, "read")
             )
-        hosted_since = cache(partial(_hosted_since, permissions, reader, self.service))
+        of_node = partial(_hosted_since, permissions, reader, self.service)
+        hosted_since = lru_cache(_CACHED_NODES_MAX)(of_node)
         entries = filter(None, map(_restart_as_maintenance, merged))
         return (entry for entry in entries if self._fits(entry, hosted_since))
 

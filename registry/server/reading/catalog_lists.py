@@ -40,7 +40,7 @@ class _RecordsByNode(PagedCache):
         query: ListNodes | ChecksInState,
         permissions: Permissions,
         reader: LongReader,
-        pages: list[CachedPage],
+        pages: Iterable[CachedPage],
     ) -> Iterator[list[CachedPage]]:
         reads_all = all(permissions.allows_all(each, "read") for each in query.filtered_by)
         is_for_esm = isinstance(query, ChecksInState) and query.is_for_esm(permissions, reader)
@@ -49,7 +49,7 @@ class _RecordsByNode(PagedCache):
             return
         for page in pages:
             rows: Iterable[Any] = reader.through(Pages(self.kind, [page.piece]).rows())
-            chosen = query.visible(permissions, query.select(reader, rows))
+            chosen: list[Any] = query.select(permissions, reader, rows)
             is_whole = len(chosen) == len(page.names)
             if is_for_esm:
                 chosen = [as_esm_reads(permissions, reader, each) for each in chosen]
@@ -100,7 +100,7 @@ class ServiceList(PagedCache):
         query: ListServices,
         permissions: Permissions,
         reader: LongReader,
-        pages: list[CachedPage],
+        pages: Iterable[CachedPage],
     ) -> Iterator[_Tags]:
         reads_all = permissions.allows_all("service", "read")
         for page in pages:

@@ -17,6 +17,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from heapq import merge
+from itertools import islice
 from operator import itemgetter
 from typing import Any, ClassVar, Final
 
@@ -78,13 +79,25 @@ class SharedPages(Pages):
         self.cached = cached
 
 
-class _Version(msgspec.Struct, frozen=True):
+class _Version(msgspec.Struct):
     """A list as it was at one index of the state."""
 
     as_of: int
     pages: list[CachedPage]
     rows: int
     size: int
+
+    def add(self, page: CachedPage) -> CachedPage:
+        """Append the page and return it, while the version is built.
+
+        Pages beyond the cache's size are only counted: such a list is not cached, and a token that
+        may read little of it must not make the server hold all of it.
+        """
+        self.rows += len(page.names)
+        self.size += len(page.piece) + len(page.names) * _ROW_BYTES
+        if self.size <= BYTES_MAX:
+            self.pages.append(page)
+        return page
 
 
 class PagedCache(QueryCache):
@@ -116,7 +129,7 @@ class PagedCache(QueryCache):
         """Return the list's rows for one node or service `name`, or all rows in order if None."""
 
     def select(
-        self, query: Any, permissions: Permissions, reader: LongReader, pages: list[CachedPage]
+        self, query: Any, permissions: Permissions, reader: LongReader, pages: Iterable[CachedPage]
     ) -> Iterable[Any]:
         """Yield one item for each page: what the answer takes from it. By default, the page.
 
@@ -126,7 +139,10 @@ class PagedCache(QueryCache):
 
     @abstractmethod
     def answer(self, query: Any, reader: LongReader, selected: list[Any]) -> tuple[int, Any]:
-        """Return the index and the value, from the items of `select`. It may run in a thread."""
+        """Return the index and the value, from the non-empty items of `select`.
+
+        It may run in a thread.
+        """
 
     async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any]:
         """Like `Query.run_as`, on the state at the moment of this call."""
@@ -146,16 +162,19 @@ class PagedCache(QueryCache):
                 return self.rows(query, reader, None)
             return _updated(known.pages, changed, lambda name: self.rows(query, reader, name))
 
-        pages: list[CachedPage] = []
         selected: list[Any] = []
+        done = 0  # the number of pages that `select` has handled
 
         def finish(reader: LongReader, found: Iterable[Any]) -> tuple[_Version, tuple[int, Any]]:
             """Build the answer. After `TakesLong`, a second call continues with the next page."""
-            if not pages:
-                pages.extend(_paged(found) if changed is None else found)
-            # `extend` keeps the items that it got before an exception.
-            selected.extend(self.select(query, permissions, reader, pages[len(selected) :]))
-            return _version(key, index, pages), self.answer(query, reader, selected)
+            nonlocal done
+            version = _Version(index, [], rows=0, size=_LIST_BYTES + len(key))
+            pages = map(version.add, _paged(found) if changed is None else found)
+            for item in self.select(query, permissions, reader, islice(pages, done, None)):
+                done += 1
+                if item:
+                    selected.append(item)
+            return version, self.answer(query, reader, selected)
 
         read = ResumableRead(machine.reader, parts)
         finished = None
@@ -176,12 +195,6 @@ class PagedCache(QueryCache):
             return None  # deletions have left mostly small pages
         count_max = min(_CHANGES_MIN + known.rows // 2, _CHANGES_MAX)
         return self._machine.recent.names_after(known.as_of, self.followed, count_max)
-
-
-def _version(key: str, index: int, pages: list[CachedPage]) -> _Version:
-    rows = sum(len(page.names) for page in pages)
-    size = sum(len(page.piece) for page in pages) + rows * _ROW_BYTES + _LIST_BYTES + len(key)
-    return _Version(index, pages, rows, size)
 
 
 def _updated(

@@ -58,8 +58,9 @@ class Authorization(msgspec.Struct, frozen=True):
         # by then. That matters even if it needs none now, except for a transaction that only writes
         # keys.
         writes = checked.writes if checked else None
-        if not writes and type(command) is Txn:
-            writes = None
+        if type(command) is Txn:
+            command = command.for_token(permissions, self.state.machine.reader)
+            writes = writes or None
         return Write(command, write.token, write.is_dry_run, permissions, writes, write.validated)
 
 

@@ -9,10 +9,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
-from registry.acl.permissions import Decision, Permission, Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Decision, Permission, Permissions
 from registry.errors import PermissionDenied
 from registry.storage.store import Reader
 from registry.words import Access, Resource
@@ -87,9 +87,14 @@ def unfiltered(self: Any, permissions: Permissions, value: Any) -> Any:
 
 
 def rows_where(may_read: Callable[[Permissions, Any], bool]) -> Callable[..., Any]:
-    """Return a `visible` method that keeps only the rows for which `may_read` is true."""
+    """Return a `visible` method that keeps only the rows for which `may_read` is true.
 
-    def visible(self: Any, permissions: Permissions, value: list[Any]) -> list[Any]:
+    Give it the scan itself and not a list of its rows, so that no hidden row is kept.
+    """
+
+    def visible(self: Any, permissions: Permissions, value: Iterable[Any]) -> list[Any]:
+        if permissions is ALL_PERMISSIONS:
+            return list(value)
         return [row for row in value if may_read(permissions, row)]
 
     return visible

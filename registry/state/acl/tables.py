@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import hashlib
 import uuid
-from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+from typing import ClassVar, Final, Generic, Self, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
+from registry.state.acl.declarations import unfiltered
 from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
 from registry.state.invariants import Invariants, assert_index, assert_keyed
 from registry.state.tables import Table
@@ -111,8 +112,7 @@ class AclQuery(Query[T_co], frozen=True, kw_only=True):
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "read")
 
-    def visible(self, permissions: Permissions, value: Any) -> Any:
-        return value
+    visible = unfiltered
 
     def is_local(self, value: object) -> bool:
         """Whether the answer is a local object, which exists only in the answering datacenter."""

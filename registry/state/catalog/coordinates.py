@@ -89,8 +89,8 @@ class ListCoordinates(
     authorize = any_token
     visible = rows_where(may_read_node)
 
-    def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
-        return max_index(reader, _INDEX), list(COORDINATES.scan(reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
+        return max_index(reader, _INDEX), self.visible(permissions, COORDINATES.scan(reader))
 
 
 class GetCoordinates(Query[list[NodeCoordinate]], tag="coordinate-node", frozen=True, kw_only=True):
@@ -102,8 +102,9 @@ class GetCoordinates(Query[list[NodeCoordinate]], tag="coordinate-node", frozen=
     authorize = needs("node", "read", "node")
     visible = rows_where(may_read_node)  # the stored name may differ in case, so check it too
 
-    def run(self, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
-        return max_index(reader, _INDEX), list(COORDINATES.scan(reader, fold(self.node)))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
+        found = COORDINATES.scan(reader, fold(self.node))
+        return max_index(reader, _INDEX), self.visible(permissions, found)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (coordinate_topic(self.node),)

@@ -13,7 +13,8 @@ have passed, it is enough that its checks have run.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,12 +23,11 @@ from registry.state.catalog.history import history_of
 from registry.storage.store import Reader
 from registry.values.catalog import (
     CRITICAL,
-    FAIL_OPEN_KEY,
     PASSING,
     SERF_CHECK_ID,
+    WARNING,
     Check,
     InstanceHealth,
-    Service,
     fail_open_percent,
     is_maintenance_id,
 )
@@ -39,53 +39,64 @@ from registry.values.leases import LEASE_TYPE
 SAME_CAUSE_MS: Final = 60_000
 
 
-def may_fail_open(services: Iterable[Service]) -> bool:
-    return any(each.meta and FAIL_OPEN_KEY in each.meta for each in services)
-
-
-def mark_failing_open(reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
+def mark_failing_open(
+    reader: Reader, rows: list[InstanceHealth], among: Iterable[InstanceHealth]
+) -> list[InstanceHealth]:
     """Return `rows` with `fails_open` set on the unhealthy instances that discovery still returns.
 
-    `rows` must be all instances of one service. If they ask for different percentages, the lowest
-    applies. Unmarked rows are not copied.
+    `among` yields all instances of their service, also those that the token may not read. It is
+    read only if one of `rows` could be marked. Unmarked rows are not copied.
     """
-    asking = {
-        at: percent
-        for at, row in enumerate(rows)
-        if (meta := row.service.meta) and (percent := fail_open_percent(meta))
-    }
+    asking = [at for at, row in enumerate(rows) if row.service.meta and _asks_to_stay(row)]
     if not asking:
         return rows
-    kept = _last_good(reader, rows, min(asking.values())) & asking.keys()
+    is_last_good = _last_good(reader, among)
+    kept = {at for at in asking if is_last_good(rows[at])}
     return [replace(row, fails_open=True) if at in kept else row for at, row in enumerate(rows)]
 
 
-def _last_good(reader: Reader, rows: list[InstanceHealth], percent: int) -> set[int]:
-    """Return the positions of the non-passing instances to keep, if fewer than `percent` pass."""
-    passing = 0
-    warning = set[int]()
-    failed_ms = dict[int, int]()
-    for at, row in enumerate(rows):
+def _percent(row: InstanceHealth) -> int | None:
+    return fail_open_percent(row.service.meta) if row.service.meta else None
+
+
+def _asks_to_stay(row: InstanceHealth) -> bool:
+    return bool(_percent(row)) and _status(row) != PASSING and _is_counted(row)
+
+
+def _status(row: InstanceHealth) -> str:
+    statuses = {check.status for check in row.checks}
+    return PASSING if statuses <= {PASSING} else CRITICAL if CRITICAL in statuses else WARNING
+
+
+def _last_good(reader: Reader, rows: Iterable[InstanceHealth]) -> Callable[[InstanceHealth], bool]:
+    """Count a service's instances, and return the test for a non-passing instance to keep.
+
+    If the instances ask for different percentages, the lowest applies.
+    """
+    percent = 100
+    counts = Counter[str]()
+    failed_ms = []
+    for row in rows:
+        percent = min(percent, _percent(row) or 100)
         if not _is_counted(row):
             continue
-        statuses = {check.status for check in row.checks}
-        if statuses <= {PASSING}:
-            passing += 1
-        elif CRITICAL not in statuses:
-            warning.add(at)
+        if (status := _status(row)) != CRITICAL:
+            counts[status] += 1
         elif (since_ms := _failed_ms(reader, row)) is not None:
-            failed_ms[at] = since_ms
-    if not (passing or warning or failed_ms):
-        return {at for at, row in enumerate(rows) if _may_have_worked(row)}
-    lacking = math.ceil((passing + len(warning) + len(failed_ms)) * percent / 100) - passing
-    if lacking <= 0:
-        return set()
-    if lacking <= len(warning):
-        return warning
-    broke_ms = sorted(failed_ms.values())[len(warning) - lacking]
-    return warning | {
-        at for at, since_ms in failed_ms.items() if since_ms >= broke_ms - SAME_CAUSE_MS
-    }
+            failed_ms.append(since_ms)
+    if not (counts or failed_ms):
+        return _may_have_worked
+    lacking = math.ceil((counts.total() + len(failed_ms)) * percent / 100) - counts[PASSING]
+    if lacking <= counts[WARNING]:
+        return lambda row: lacking > 0 and _status(row) == WARNING
+    oldest_ms = sorted(failed_ms)[counts[WARNING] - lacking] - SAME_CAUSE_MS
+
+    def is_last_good(row: InstanceHealth) -> bool:
+        if _status(row) == WARNING:
+            return True
+        return (since_ms := _failed_ms(reader, row)) is not None and since_ms >= oldest_ms
+
+    return is_last_good
 
 
 def _is_final(check: Check) -> bool:
@@ -105,7 +116,7 @@ def _may_have_worked(row: InstanceHealth) -> bool:
 
     Its critical checks must have run at least once, which their output shows.
     """
-    return _is_counted(row) and all(each.output for each in row.checks if each.status == CRITICAL)
+    return all(each.output for each in row.checks if each.status == CRITICAL)
 
 
 def _failed_ms(reader: Reader, row: InstanceHealth) -> int | None:

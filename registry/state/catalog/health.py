@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from functools import cache, lru_cache
-from itertools import chain, groupby
+from functools import lru_cache
+from itertools import chain, count, groupby
+from operator import itemgetter
 from typing import Any, Self
 
 import msgspec
 
-from registry.acl.permissions import READ_ALL, Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, READ_ALL, Permissions
 from registry.state.acl.declarations import (
     any_token,
     hides_name,
@@ -18,12 +19,12 @@ from registry.state.acl.declarations import (
 from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.credentials import as_esm_reads, may_be_esm
-from registry.state.catalog.fail_open import mark_failing_open, may_fail_open
+from registry.state.catalog.fail_open import mark_failing_open
 from registry.state.catalog.lookup import (
+    CATALOG_TABLES,
     KEPT_BY_NODE,
     KEPT_INSTANCES,
     find_instances,
-    first_instance,
     has_meta,
     has_tags,
     instance_topics,
@@ -32,13 +33,14 @@ from registry.state.catalog.lookup import (
     may_read_name,
     rows_by_node,
     rows_on_nodes,
-    visible_instances,
 )
 from registry.state.catalog.permissions import (
     may_read_check,
     may_read_instance,
     may_read_node,
     may_read_service,
+    readable_instances,
+    reads_whole_catalog,
 )
 from registry.state.catalog.records import (
     CHECKS,
@@ -67,9 +69,6 @@ from registry.state.subjects import topic_index
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
-
-#: The three tables of the catalog. Their indexes and topics have the same names.
-_TABLES = ("nodes", "services", "checks")
 
 #: How many nodes a read of many services caches. Each takes a few kilobytes.
 _CACHED_NODES_MAX = 10_000
@@ -114,8 +113,9 @@ class NodeChecks(DiscoveryQuery[list[Check]], tag="health-node", frozen=True, kw
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
-    def run(self, reader: Reader) -> tuple[int, list[Check]]:
-        return max_index(reader, "checks"), list(checks_of_node(reader, self.node))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
+        found = checks_of_node(reader, self.node)
+        return max_index(reader, "checks"), self.visible(permissions, found)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (node_checks_topic(self.node),)
@@ -137,9 +137,9 @@ class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=Tru
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and hides_name(permissions, "service", self.name)
 
-    def run(self, reader: Reader) -> tuple[int, list[Check]]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
-        return _checks_index(reader, self), _selected(reader, found, self)
+        return _checks_index(reader, self), _selected(permissions, reader, found, self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         by_meta = (table_topic("nodes"),) if self.node_meta else ()
@@ -160,15 +160,17 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
     visible = rows_where(may_read_check)
 
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
-        checks = (CHECKS.decode(raw) for _, raw in self.stored_rows(reader, None))
-        return self.index(reader), self.select(reader, checks)
+        return self.index(reader), self._checks(ALL_PERMISSIONS, reader)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
-        index, checks = self.run(reader)
-        checks = self.visible(permissions, checks)
+        checks = self._checks(permissions, reader)
         if self.is_for_esm(permissions, reader):
             checks = [as_esm_reads(permissions, reader, each) for each in checks]
-        return index, checks
+        return self.index(reader), checks
+
+    def _checks(self, permissions: Permissions, reader: Reader) -> list[Check]:
+        found = (CHECKS.decode(raw) for _, raw in self.stored_rows(reader, None))
+        return self.select(permissions, reader, found)
 
     def is_for_esm(self, permissions: Permissions, reader: Reader) -> bool:
         """Whether this may be consul-esm, which lists all checks to get their definitions."""
@@ -188,9 +190,11 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
             if (stored := reader.get(CHECKS.prefix + key)) is not None:
                 yield name, stored
 
-    def select(self, reader: Reader, rows: Iterable[Check]) -> list[Check]:
-        """Filter the checks by `node_meta` and sort them by `near`."""
-        return _selected(reader, rows, self)
+    def select(
+        self, permissions: Permissions, reader: Reader, rows: Iterable[Check]
+    ) -> list[Check]:
+        """Filter the checks by `node_meta` and for a token, and sort them by `near`."""
+        return _selected(permissions, reader, rows, self)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         any_state = self.state == ANY_STATE
@@ -222,19 +226,14 @@ class ServiceHealth(
     visible = rows_where(may_read_instance)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
-        return visible_instances(self, self.name, permissions, reader, self.run(reader))
-
-    def run(self, reader: Reader) -> tuple[int, list[InstanceHealth]]:
-        found = find_instances(reader, self.name, connect=self.connect)
-        index = instances_index(reader, found, _TABLES, connect=self.connect)
         health = health_where(
+            permissions,
             reader,
             self.name,
-            found,
             lambda each: has_tags(each.tags, self.tags),
             connect=self.connect,
         )
-        return index, self._chosen(reader, health)
+        return self._answer(permissions, reader, health)
 
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
@@ -262,20 +261,26 @@ class ServiceHealth(
 
         The result equals that of `run_as`, except that `connect` is ignored.
         """
-        marked = mark_failing_open(reader, list(rows))
+        offered = count()  # counts the rows without keeping them
+        readable = self.visible(permissions, map(itemgetter(0), zip(rows, offered, strict=False)))
+        is_whole = next(offered) == len(readable)
+        among = readable if is_whole else _each_health(reader, self.name, connect=False)
+        marked = mark_failing_open(reader, readable, among)
         tagged = [each for each in marked if has_tags(each.service.tags, self.tags)]
-        first = first_instance(reader, self.name, tagged)
-        index = instances_index(reader, first, _TABLES, connect=False)
-        answer = index, self._chosen(reader, tagged)
-        return visible_instances(self, self.name, permissions, reader, answer)
+        return self._answer(permissions, reader, tagged)
 
-    def _chosen(self, reader: Reader, rows: list[InstanceHealth]) -> list[InstanceHealth]:
+    def _answer(
+        self, permissions: Permissions, reader: Reader, rows: list[InstanceHealth]
+    ) -> tuple[int, list[InstanceHealth]]:
         if self.node_meta:
             rows = [each for each in rows if has_meta(each.node.meta, self.node_meta)]
         if self.passing_only:
             rows = list(filter(is_passing, rows))
         coordinates.sort_by_distance(reader, self.near, rows, lambda each: each.node.node)
-        return rows
+        index = instances_index(
+            permissions, reader, self.name, rows, CATALOG_TABLES, connect=self.connect
+        )
+        return index, rows
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, connect=self.connect)
@@ -297,12 +302,6 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
     authorize = any_token
     visible = rows_where(may_read_instance)
 
-    def rows(self, reader: Reader) -> Generator[InstanceHealth, None, int]:
-        named = (instances_of(reader, name) for name in sorted(set(map(fold, self.names))))
-        instances = chain.from_iterable(named) if self.names else INSTANCES.scan(reader)
-        yield from filter(self.fits, health_of(reader, instances))
-        return self.index(reader)
-
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[InstanceHealth, None, int]:
@@ -311,11 +310,13 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
         If a requested service is hidden from the token, return the whole catalog's index, which
         does not reveal whether the service exists.
         """
-        index = yield from super().rows_as(permissions, reader)
+        named = (instances_of(reader, name) for name in sorted(set(map(fold, self.names))))
+        instances = chain.from_iterable(named) if self.names else INSTANCES.scan(reader)
+        yield from filter(self.fits, health_of(reader, instances, permissions))
         shows_all = permissions.allows("service", "", READ_ALL) or all(
             may_read_name(permissions, reader, name) for name in self.names
         )
-        return index if shows_all else max_index(reader, *_TABLES)
+        return self.index(reader) if shows_all else max_index(reader, *CATALOG_TABLES)
 
     def fits(self, row: InstanceHealth) -> bool:
         return has_tags(row.service.tags, self.tags) and (not self.passing_only or is_passing(row))
@@ -325,39 +326,50 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
 
     def index(self, reader: Reader) -> int:
         if not self.names:
-            return max_index(reader, *_TABLES)
+            return max_index(reader, *CATALOG_TABLES)
         return max(topic_index(reader, topic) for topic in self.topics(reader))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         named = dict.fromkeys(map(service_topic, self.names))
-        return tuple(named or map(table_topic, _TABLES))
+        return tuple(named or map(table_topic, CATALOG_TABLES))
 
 
-def health_of(reader: Reader, instances: Iterable[Service]) -> Iterator[InstanceHealth]:
-    """Yield each instance with its node and checks. `instances` must be sorted by service name."""
+def health_of(
+    reader: Reader, instances: Iterable[Service], permissions: Permissions = ALL_PERMISSIONS
+) -> Iterator[InstanceHealth]:
+    """Yield each instance that the token may read, with its node and checks.
+
+    `instances` must have all instances of their services, sorted by service name.
+    """
     of_node = _node_reader(reader)
-    for _, group in groupby(instances, key=lambda each: fold(each.name)):
-        services = list(group)
-        rows = with_checks(reader, services[0].name, services, of_node, together=True)
-        yield from mark_failing_open(reader, rows)
+    readable = readable_instances(permissions, reader, instances)
+    is_whole = reads_whole_catalog(permissions)
+    for name, group in groupby(readable, key=lambda each: fold(each.name)):
+        rows = _with_checks(reader, name, list(group), of_node, together=True)
+        among = rows if is_whole else _each_health(reader, name, connect=False)
+        yield from mark_failing_open(reader, rows, among)
 
 
 def health_where(
+    permissions: Permissions,
     reader: Reader,
     name: str,
-    found: list[Service],
     fits: Callable[[Service], bool],
     *,
     connect: bool,
 ) -> list[InstanceHealth]:
-    """Return the instances for which `fits` is true, with their nodes and checks.
+    """Return the readable instances of a service that `fits` accepts, with nodes and checks."""
+    found = filter(fits, find_instances(reader, name, connect=connect))
+    readable = list(readable_instances(permissions, reader, found))
+    rows = _with_checks(reader, name, readable, _node_reader(reader), together=not connect)
+    return mark_failing_open(reader, rows, _each_health(reader, name, connect=connect))
 
-    `found` must have all instances of the service, because failing open depends on all of them.
-    """
-    if not may_fail_open(found):
-        return with_checks(reader, name, list(filter(fits, found)), together=not connect)
-    rows = mark_failing_open(reader, with_checks(reader, name, found, together=not connect))
-    return [each for each in rows if fits(each.service)]
+
+def _each_health(reader: Reader, name: str, *, connect: bool) -> Iterator[InstanceHealth]:
+    """Yield all instances of a service with their nodes and checks, and keep none of them."""
+    of_node = _node_reader(reader, cached_max=1)
+    for each in find_instances(reader, name, connect=connect):
+        yield from _with_checks(reader, name, [each], of_node, together=False)
 
 
 class NodeOverview(msgspec.Struct, frozen=True, gc=False):
@@ -378,55 +390,61 @@ class NodeHealth(Listing[NodeOverview], tag="health-nodes", frozen=True, kw_only
     authorize = any_token
 
     def visible(self, permissions: Permissions, value: list[NodeOverview]) -> list[NodeOverview]:
-        return [
-            NodeOverview(
-                row.node,
-                [each for each in row.services if may_read_service(permissions, each)],
-                [each for each in row.checks if may_read_check(permissions, each)],
-            )
-            for row in value
-            if may_read_node(permissions, row.node)
-        ]
+        readable = (row for row in value if may_read_node(permissions, row.node))
+        return [_overview(permissions, row.node, row.services, row.checks) for row in readable]
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
-    def rows(self, reader: Reader) -> Generator[NodeOverview, None, int]:
+    def rows_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> Generator[NodeOverview, None, int]:
         one = get_node(reader, self.node) if self.node else None
         nodes = NODES.scan(reader) if not self.node else iter([one] if one is not None else [])
         for node in nodes:
-            services = list(services_of_node(reader, node.node))
-            yield NodeOverview(node, services, list(checks_of_node(reader, node.node)))
-        return max_index(reader, *_TABLES)
+            if may_read_node(permissions, node):
+                services = services_of_node(reader, node.node)
+                yield _overview(permissions, node, services, checks_of_node(reader, node.node))
+        return max_index(reader, *CATALOG_TABLES)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         if not self.node:
-            return tuple(map(table_topic, _TABLES))
+            return tuple(map(table_topic, CATALOG_TABLES))
         name = self.node
         return (node_topic(name), node_services_topic(name), node_checks_topic(name))
+
+
+def _overview(
+    permissions: Permissions, node: Node, services: Iterable[Service], checks: Iterable[Check]
+) -> NodeOverview:
+    return NodeOverview(
+        node,
+        [each for each in services if may_read_service(permissions, each)],
+        [each for each in checks if may_read_check(permissions, each)],
+    )
 
 
 _NodeReader = Callable[[str], tuple[Node | None, tuple[Check, ...]]]
 
 
-def _node_reader(reader: Reader) -> _NodeReader:
+def _node_reader(reader: Reader, cached_max: int = _CACHED_NODES_MAX) -> _NodeReader:
     """A function that returns a node by name, and the checks of the node itself.
 
-    It caches the last `_CACHED_NODES_MAX` nodes, so that nodes with several services are read once.
+    It caches the last `cached_max` nodes, so that nodes with several services are read once.
     """
 
-    @lru_cache(_CACHED_NODES_MAX)
+    @lru_cache(cached_max)
     def read(name: str) -> tuple[Node | None, tuple[Check, ...]]:
         return get_node(reader, name), node_level_checks(reader, name)
 
     return read
 
 
-def with_checks(
+def _with_checks(
     reader: Reader,
     name: str,
     services: list[Service],
-    of_node: _NodeReader | None = None,
+    of_node: _NodeReader,
     *,
     together: bool,
 ) -> list[InstanceHealth]:
@@ -435,7 +453,6 @@ def with_checks(
     Set `together` if all are instances of the service `name`. Their checks are then read as one
     range instead of one range per instance.
     """
-    of_node = of_node or _node_reader(reader)
     own = _checks_reader(reader, name, services, together)
     result: list[InstanceHealth] = []
     for service in services:
@@ -450,10 +467,13 @@ def _checks_reader(
 ) -> Callable[[Service], Iterable[Check]]:
     if not together or len(services) < 2:
         return lambda service: checks_of_instance(reader, service)
-    grouped: dict[tuple[str, str], list[Check]] = {}
+    grouped: dict[tuple[str, str], list[Check]] = {
+        (fold(each.node), fold(each.id)): [] for each in services
+    }
     for check in INSTANCE_CHECKS.scan(reader, fold(name)):
-        grouped.setdefault((fold(check.node), fold(check.service_id)), []).append(check)
-    return lambda service: grouped.get((fold(service.node), fold(service.id)), ())
+        if (own := grouped.get((fold(check.node), fold(check.service_id)))) is not None:
+            own.append(check)
+    return lambda service: grouped[fold(service.node), fold(service.id)]
 
 
 def _resolved(reader: Reader, pointers: Iterable[Pointer]) -> Iterator[Check]:
@@ -468,17 +488,20 @@ def _checks_index(reader: Reader, query: ServiceChecks | ChecksInState) -> int:
 
 
 def _selected(
-    reader: Reader, found: Iterable[Check], query: ServiceChecks | ChecksInState
+    permissions: Permissions,
+    reader: Reader,
+    found: Iterable[Check],
+    query: ServiceChecks | ChecksInState,
 ) -> list[Check]:
-    """The checks whose node has every pair of `node_meta`, sorted by `near`."""
+    """The readable checks whose node has every pair of `node_meta`, sorted by `near`."""
 
     def fits(name: str) -> bool:
         node = get_node(reader, name)
         return node is not None and has_meta(node.meta, query.node_meta)
 
     if query.node_meta:
-        node_fits = cache(fits)
+        node_fits = lru_cache(1)(fits)  # checks are in the order of their nodes
         found = (check for check in found if node_fits(check.node))
-    checks = list(found)
+    checks: list[Check] = query.visible(permissions, found)
     coordinates.sort_by_distance(reader, query.near, checks, lambda check: check.node)
     return checks

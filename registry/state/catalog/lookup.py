@@ -5,12 +5,12 @@ It also computes the index and the topics of such a read.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, Final
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.state.base import Kept, Query, max_index
+from registry.acl.permissions import Permissions
+from registry.state.base import Kept, max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
@@ -24,7 +24,7 @@ from registry.state.catalog.records import (
     service_topic,
 )
 from registry.state.tables import Table, rows_under
-from registry.state.topics import Topic
+from registry.state.topics import Topic, table_topic
 from registry.storage.keys import SEPARATOR, decode_part, encode_part
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service
@@ -38,14 +38,20 @@ KEPT_INSTANCES = Kept(
     is_untracked=lambda query: query.near or query.connect, has_many_watchers=True, is_stored=True
 )
 
+#: The three tables of the catalog. Their indexes and topics have the same names.
+CATALOG_TABLES: Final = ("nodes", "services", "checks")
 
-def find_instances(reader: Reader, name: str, *, connect: bool) -> list[Service]:
+#: Topics are found on the event loop. A read of a service with more mesh proxies than this does not
+#: look for their names, and waits for any change of the catalog.
+PROXIES_MAX: Final = 256
+
+
+def find_instances(reader: Reader, name: str, *, connect: bool) -> Iterator[Service]:
     """The instances of a service, or with `connect` the mesh proxies for it."""
     if not connect:
-        return list(instances_of(reader, name))
+        return instances_of(reader, name)
     pointers = CONNECT.scan(reader, fold(name))
-    found = (get_service(reader, pointer.node, pointer.id) for pointer in pointers)
-    return [service for service in found if service is not None]
+    return filter(None, (get_service(reader, pointer.node, pointer.id) for pointer in pointers))
 
 
 def rows_on_nodes(
@@ -95,33 +101,32 @@ def instances_with_nodes(
             yield key, node_name, node, INSTANCES.decode(raw)
 
 
-def first_instance(reader: Reader, name: str, rows: list[Any]) -> Iterable[Service]:
-    """Return one instance of the service, if it has any. `instances_index` needs no more.
-
-    It is taken from `rows` if there are any, which saves a scan.
-    """
-    return [rows[0].service] if rows else islice(instances_of(reader, name), 1)
-
-
 def instances_index(
+    permissions: Permissions,
     reader: Reader,
-    found: Iterable[Service],
+    name: str,
+    rows: list[Any],
     tables: tuple[str, ...] = ("nodes", "services"),
     *,
     connect: bool,
 ) -> int:
-    """The index to report for a read that found these instances, before any filtering.
+    """The index to report for a read of the service `name` whose answer is `rows`.
 
-    `tables` are the tables that the read uses; their index applies if no instance was found.
+    `tables` are the tables that the read uses; their index applies if the service does not exist.
+    If the service is hidden, return the whole catalog's index, which does not reveal whether the
+    service exists.
     """
-    names = sorted({service_index(service.name) for service in found})
+    if not (rows or may_read_name(permissions, reader, name)):
+        return max_index(reader, *CATALOG_TABLES)
     if connect:
         # Include the index of the whole table. Otherwise the result's index would not rise when a
-        # proxy is removed, because `names` covers only the remaining proxies.
-        return max_index(reader, "services", *names)
-    if not names:
-        return max_index(reader, EXTINCTION_INDEX) or max_index(reader, *tables)
-    return max_index(reader, *names)
+        # proxy is removed.
+        proxies = find_instances(reader, name, connect=True)
+        indexes = (max_index(reader, service_index(each.name)) for each in proxies)
+        return max(max_index(reader, "services"), max(indexes, default=0))
+    if rows or any(instances_of(reader, name)):
+        return max_index(reader, service_index(name))
+    return max_index(reader, EXTINCTION_INDEX) or max_index(reader, *tables)
 
 
 def instance_topics(
@@ -130,8 +135,10 @@ def instance_topics(
     """The topics of a read of a service. With `connect`, they include its proxies' services."""
     if not connect:
         return (topic(name),)
-    proxies = sorted({fold(each.name) for each in find_instances(reader, name, connect=True)})
-    return (connect_topic(name), *map(topic, proxies))
+    proxies = list(islice(find_instances(reader, name, connect=True), PROXIES_MAX + 1))
+    if len(proxies) > PROXIES_MAX:
+        return (connect_topic(name), *map(table_topic, CATALOG_TABLES))
+    return (connect_topic(name), *map(topic, sorted({fold(each.name) for each in proxies})))
 
 
 def has_meta(meta: dict[str, str] | None, wanted: dict[str, str]) -> bool:
@@ -144,23 +151,6 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
         return True
     have = {tag.lower() for tag in tags or ()}
     return all(tag.lower() in have for tag in wanted)
-
-
-def visible_instances(
-    query: Query, name: str, permissions: Permissions, reader: Reader, answer: tuple[int, list[Any]]
-) -> tuple[int, list[Any]]:
-    """Filter a read of one service for a token.
-
-    If the service is hidden, return the whole catalog's index, which does not reveal whether the
-    service exists.
-    """
-    if permissions is ALL_PERMISSIONS:
-        return answer
-    index = answer[0]
-    value = query.visible(permissions, answer[1])
-    if value or may_read_name(permissions, reader, name):
-        return index, value
-    return max_index(reader, "nodes", "services", "checks"), value
 
 
 def may_read_name(permissions: Permissions, reader: Reader, name: str) -> bool:

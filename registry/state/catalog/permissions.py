@@ -7,7 +7,7 @@ spelling.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import Any
 
 from registry.acl.permissions import Permissions
@@ -60,6 +60,22 @@ def may_read_check(permissions: Permissions, check: Any) -> bool:
     name = check.service_name
     return (not name or permissions.allows("service", name, "read")) and may_read_node(
         permissions, check
+    )
+
+
+def readable_instances(
+    permissions: Permissions, reader: Reader, services: Iterable[Service]
+) -> Iterable[Service]:
+    """Skip the instances that the token may not read, before their nodes and checks are read."""
+    if reads_whole_catalog(permissions):
+        return services
+    # Unless all nodes are readable, a node's name counts as its own record spells it.
+    node_of = (lambda *_: None) if permissions.allows_all("node", "read") else get_node
+    return (
+        each
+        for each in services
+        if may_read_service(permissions, each)
+        and may_read_node(permissions, node_of(reader, each.node) or each)
     )
 
 

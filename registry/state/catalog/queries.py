@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import lru_cache, partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -25,21 +26,19 @@ from registry.state.catalog.lookup import (
     KEPT_BY_NODE,
     KEPT_INSTANCES,
     find_instances,
-    first_instance,
     has_meta,
     has_tags,
     instance_topics,
     instances_index,
     instances_with_nodes,
     rows_by_node,
-    visible_instances,
 )
 from registry.state.catalog.permissions import (
     may_read_check,
     may_read_instance,
     may_read_node,
     may_read_service,
-    reads_whole_catalog,
+    readable_instances,
 )
 from registry.state.catalog.records import (
     INSTANCES,
@@ -100,8 +99,8 @@ class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw
     authorize = any_token
     visible = rows_where(may_read_node)
 
-    def run(self, reader: Reader) -> tuple[int, list[Node]]:
-        return self.index(reader), self.select(reader, NODES.scan(reader))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Node]]:
+        return self.index(reader), self.select(permissions, reader, NODES.scan(reader))
 
     def index(self, reader: Reader) -> int:
         return max_index(reader, "nodes")
@@ -110,9 +109,10 @@ class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw
         """Yield (lower-case name, encoded node) for one node, or for all if None."""
         return ((name, raw) for name, _, raw in rows_by_node(reader, NODES.prefix, node))
 
-    def select(self, reader: Reader, rows: Iterable[Node]) -> list[Node]:
-        """Filter the nodes by `node_meta` and sort them by `near`."""
-        nodes = [node for node in rows if has_meta(node.meta, self.node_meta)]
+    def select(self, permissions: Permissions, reader: Reader, rows: Iterable[Node]) -> list[Node]:
+        """Filter the nodes by `node_meta` and for a token, and sort them by `near`."""
+        fitting = (node for node in rows if has_meta(node.meta, self.node_meta))
+        nodes: list[Node] = self.visible(permissions, fitting)
         coordinates.sort_by_distance(reader, self.near, nodes, lambda node: node.node)
         return nodes
 
@@ -170,15 +170,10 @@ class ListServices(
             super().may_hide(permissions) if self.node_meta else permissions.hides_some("service")
         )
 
-    def run(self, reader: Reader) -> tuple[int, dict[str, list[str]]]:
-        return self._listed(ALL_PERMISSIONS, reader)
-
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
-        index, value = self._listed(permissions, reader)
-        return index, self.visible(permissions, value)
-
-    def _listed(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
-        return self.index(reader), merged_tags(self._services(permissions, reader))
+        found = self._services(permissions, reader)
+        readable = (each for each in found if permissions.allows("service", each.name, "read"))
+        return self.index(reader), merged_tags(readable)
 
     def index(self, reader: Reader) -> int:
         return max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
@@ -218,21 +213,13 @@ class ServiceNodes(
     visible = rows_where(may_read_instance)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
-        return visible_instances(self, self.name, permissions, reader, self.run(reader))
-
-    def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
-        found = find_instances(reader, self.name, connect=self.connect)
-        index = instances_index(reader, found, connect=self.connect)
-        tagged = [service for service in found if has_tags(service.tags, self.tags)]
-        nodes = {name: get_node(reader, name) for name in {each.node for each in tagged}}
-        result = [
+        node_of = lru_cache(1)(partial(get_node, reader))  # instances are in the order of nodes
+        rows = (
             ServiceInstance(node, service)
-            for service in tagged
-            # A restored state may hold an instance without its node.
-            if (node := nodes[service.node]) and has_meta(node.meta, self.node_meta)
-        ]
-        coordinates.sort_by_distance(reader, self.near, result, lambda each: each.service.node)
-        return index, result
+            for service in find_instances(reader, self.name, connect=self.connect)
+            if (node := node_of(service.node))  # a restored state may lack an instance's node
+        )
+        return self.select(permissions, reader, rows)
 
     def named_rows(
         self, reader: Reader, start: bytes, stop: bytes | None
@@ -244,18 +231,15 @@ class ServiceNodes(
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
     ) -> tuple[int, list[Any]]:
-        """Filter and sort the rows from `named_rows`, and return `(index, instances)`.
-
-        The result equals that of `run_as`, except that `connect` is ignored.
-        """
-        result = [
+        """Filter and sort the service's instances, and return `(index, instances)`."""
+        fitting = (
             each
             for each in rows
             if has_tags(each.service.tags, self.tags) and has_meta(each.node.meta, self.node_meta)
-        ]
-        index = instances_index(reader, first_instance(reader, self.name, result), connect=False)
-        coordinates.sort_by_distance(reader, self.near, result, lambda each: each.service.node)
-        return visible_instances(self, self.name, permissions, reader, (index, result))
+        )
+        found = self.visible(permissions, fitting)
+        coordinates.sort_by_distance(reader, self.near, found, lambda each: each.service.node)
+        return instances_index(permissions, reader, self.name, found, connect=self.connect), found
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, instances_topic, connect=self.connect)
@@ -279,22 +263,21 @@ class NodeServices(
     def visible(
         self, permissions: Permissions, value: NodeServicesResult
     ) -> NodeServicesResult | None:
-        if not may_read_node(permissions, value.node):
-            return None
-        services = [each for each in value.services if may_read_service(permissions, each)]
-        return NodeServicesResult(value.node, services)
+        return _readable_part(permissions, value.node, value.services)
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         if is_empty and _ID_PREFIX.fullmatch(fold(self.node)) and permissions.hides_some("node"):
             return True  # the text may be the id of a hidden node
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
-    def run(self, reader: Reader) -> tuple[int, NodeServicesResult | None]:
+    def run_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, NodeServicesResult | None]:
         index = max_index(reader, "nodes", "services")
         node = find_node(reader, self.node)
         if node is None:
             return index, None
-        return index, NodeServicesResult(node, list(services_of_node(reader, node.node)))
+        return index, _readable_part(permissions, node, services_of_node(reader, node.node))
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         node = find_node(reader, self.node)
@@ -305,6 +288,14 @@ class NodeServices(
         # id that starts with it.
         by_id = (node_ids_topic(self.node),) if _ID_PREFIX.fullmatch(fold(self.node)) else ()
         return (node_topic(self.node), *by_id, *found)
+
+
+def _readable_part(
+    permissions: Permissions, node: Node, services: Iterable[Service]
+) -> NodeServicesResult | None:
+    if not may_read_node(permissions, node):
+        return None
+    return NodeServicesResult(node, [it for it in services if may_read_service(permissions, it)])
 
 
 def find_node(reader: Reader, name_or_id: str) -> Node | None:
@@ -335,8 +326,8 @@ class ListInstances(
     authorize = any_token
     visible = rows_where(may_read_instance)
 
-    def run(self, reader: Reader) -> tuple[int, list[ServiceInstance]]:
-        found = list(_instances_on_nodes(reader, self.node_meta))
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
+        found = self.visible(permissions, _instances_on_nodes(reader, self.node_meta))
         return max_index(reader, "services", "nodes"), found
 
 
@@ -345,19 +336,6 @@ def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[S
         if has_meta(node.meta, node_meta):
             for service in services_of_node(reader, node.node):
                 yield ServiceInstance(node, service)
-
-
-def _readable(
-    permissions: Permissions, reader: Reader, services: Iterable[Service]
-) -> Iterable[Service]:
-    if reads_whole_catalog(permissions):
-        return services
-    return (
-        each
-        for each in services
-        if may_read_service(permissions, each)
-        and may_read_node(permissions, get_node(reader, each.node) or each)
-    )
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
@@ -401,7 +379,7 @@ class CountUsage(Query[Usage], tag="catalog-usage", frozen=True, kw_only=True):
         names = set()
         kinds: Counter[str] = Counter()
         native = own = 0
-        for service in _readable(permissions, reader, INSTANCES.scan(reader)):
+        for service in readable_instances(permissions, reader, INSTANCES.scan(reader)):
             names.add(service.name)
             kinds[service.kind] += 1
             native += bool(service.connect and service.connect.get("Native"))
@@ -449,7 +427,7 @@ class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_on
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, AddressOwners]:
         nodes = self._owners(reader, NODES)
-        services = _readable(permissions, reader, self._owners(reader, SERVICES))
+        services = readable_instances(permissions, reader, self._owners(reader, SERVICES))
         return max_index(reader, "nodes", "services"), AddressOwners(
             [node.node for node in nodes if may_read_node(permissions, node)],
             [service.name for service in services],

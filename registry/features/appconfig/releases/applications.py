@@ -67,9 +67,9 @@ class ListApplications(
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[ApplicationObject, None, int]:
-        rows = [current_of(reader, self.app)] if self.app else list(known_applications(reader))
+        rows = [current_of(reader, self.app)] if self.app else known_applications(reader)
         if self.service:
-            rows = [each for each in rows if fold(self.service) in member_services(reader, each)]
+            rows = (each for each in rows if fold(self.service) in member_services(reader, each))
         yield from filter(None, (_application(permissions, reader, each) for each in rows))
         return 0
 
@@ -143,7 +143,7 @@ class ListRepositories(
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[RepositoryObject, None, int]:
-        for each in list(REPOSITORIES.scan(reader)):
+        for each in REPOSITORIES.scan(reader):
             held = held_claims(reader, each)
             claims = [claim for claim in held if may_read_claims(permissions, [claim])]
             if claims or (not held and may_read_claims(permissions, each.claims)):

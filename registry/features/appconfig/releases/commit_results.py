@@ -7,7 +7,7 @@ release, and for files that the rollout of an override or of a later commit has 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from functools import partial
+from functools import lru_cache, partial
 from typing import Annotated
 
 import msgspec
@@ -65,7 +65,8 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
         shown = [_result(permissions, reader, *each) for each in self._of_branches(reader, heads)]
         # Anybody who releases by hand can name any commit, so a branch is asked first.
         if self.commit and not any(_may_see(permissions, reader, it.repository) for it in heads):
-            shown += (_result(permissions, reader, it.id, it) for it in self._by_hand(reader))
+            by_hand = self._by_hand(permissions, reader)
+            shown += (_result(permissions, reader, it.id, it) for it in by_hand)
         yield from filter(None, shown)
         return 0
 
@@ -86,8 +87,9 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
                 found.setdefault((name, commit_id), Commit(repository=name, id=""))
         return [(commit_id, row) for (_, commit_id), row in found.items()]
 
-    def _by_hand(self, reader: Reader) -> list[Commit]:
+    def _by_hand(self, permissions: Permissions, reader: Reader) -> list[Commit]:
         """Return the matching commits that `release apply` has released from a clean clone."""
+        may_see = lru_cache(partial(_may_see, permissions, reader))
         found = {
             (it.repository, it.commit): Commit(
                 repository=it.repository, id=it.commit, author=it.commit_author, head=it.number
@@ -95,6 +97,7 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
             for it in RELEASES.scan(reader)
             if it.tree and it.commit.startswith(self.commit) and not it.commit.endswith("-dirty")
             if self.repository in ("", it.repository) and not is_by_plugin(it)
+            if may_see(it.repository)
         }
         return list(found.values())
 

@@ -116,7 +116,7 @@ class ListReleases(Listing[Summary], tag="config-release-list", frozen=True, kw_
 
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Summary, None, int]:
         current = current_of(reader, self.app)
-        for each in reversed(list(RELEASES.scan(reader))):
+        for each in RELEASES.scan(reader, reverse=True):
             if not self.app:
                 is_listed = may_see(permissions, each)
             else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Place, Rollout
 from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.features.appconfig.store.revisions import Profiles
@@ -63,9 +64,12 @@ def own_health(checks: Sequence[Check]) -> str:
     return health_of(each for each in checks if each.service_id or is_maintenance_id(each.check_id))
 
 
-def health_by_place(reader: Reader, service: str) -> dict[Place, str]:
-    """The health of each instance of a service."""
-    return {_place(each): health_of(each.checks) for each in _instances(reader, service)}
+def health_by_place(
+    reader: Reader, service: str, permissions: Permissions = ALL_PERMISSIONS
+) -> dict[Place, str]:
+    """The health of each instance of a service that the token may read."""
+    _, found = ServiceHealth(name=service).run_as(permissions, reader)
+    return {_place(each): health_of(each.checks) for each in found}
 
 
 def _instances(reader: Reader, service: str) -> Sequence[InstanceHealth]:

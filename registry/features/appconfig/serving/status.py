@@ -86,7 +86,8 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
             # Hide errors and digests: an error may name a setting of any profile, and a digest
             # could confirm a guessed value.
             reports = [replace(each, error=each.error and HIDDEN, digest="") for each in reports]
-        known = {at: it for name in services for at, it in health_by_place(reader, name).items()}
+        by_service = (health_by_place(reader, name, permissions) for name in services)
+        known = {place: health for each in by_service for place, health in each.items()}
         health = [known.get(place, GONE) for place in sorted(found)]
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)

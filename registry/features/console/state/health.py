@@ -19,7 +19,7 @@ from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Listing
 from registry.state.catalog.health import AllHealth, ServiceHealth, health_of
 from registry.state.catalog.history import past_of
-from registry.state.catalog.permissions import may_read_check, may_read_node, may_read_service
+from registry.state.catalog.permissions import may_read_check, may_read_node
 from registry.state.catalog.records import INSTANCES, NODE_CHECKS, NODES, fold, node_level_checks
 from registry.storage.store import Reader
 from registry.values.catalog import Check, InstanceHealth, Locality
@@ -67,7 +67,8 @@ class ServiceStates(Listing[ExaminedService], tag="service-states", frozen=True,
         if self.name:
             _, instances = ServiceHealth(name=self.name).run_as(permissions, reader)
         else:
-            instances = _readable_instances(permissions, reader)
+            found = () if _hides_all_instances(permissions) else INSTANCES.scan(reader)
+            instances = health_of(reader, found, permissions)
         # Availability is computed over all nodes, so only a token that sees them all gets it.
         sees_all_nodes = permissions.allows_all("node", "read")
         for name, group in groupby(instances, key=lambda each: fold(each.service.name)):
@@ -137,23 +138,6 @@ def _examined(
 
 def _hides_all_instances(permissions: Permissions) -> bool:
     return permissions.hides_all("service") or permissions.hides_all("node")
-
-
-def _readable_instances(permissions: Permissions, reader: Reader) -> Iterable[InstanceHealth]:
-    """Return the health of the instances that the token may read.
-
-    Tokens that cannot read everything bypass the cache. To save work, instances are filtered before
-    their checks are read.
-    """
-    if _hides_all_instances(permissions):
-        return ()
-    readable = (
-        each
-        for each in INSTANCES.scan(reader)
-        if may_read_service(permissions, each) and may_read_node(permissions, each)
-    )
-    # Check the node again, because its own record may spell the name in another case.
-    return (each for each in health_of(reader, readable) if may_read_node(permissions, each.node))
 
 
 def _judged(
