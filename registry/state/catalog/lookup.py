@@ -135,10 +135,11 @@ def instance_topics(
     """The topics of a read of a service. With `connect`, they include its proxies' services."""
     if not connect:
         return (topic(name),)
-    proxies = list(islice(find_instances(reader, name, connect=True), PROXIES_MAX + 1))
+    found = find_instances(reader, name, connect=True)
+    proxies = [fold(each.name) for each in islice(found, PROXIES_MAX + 1)]
     if len(proxies) > PROXIES_MAX:
         return (connect_topic(name), *map(table_topic, CATALOG_TABLES))
-    return (connect_topic(name), *map(topic, sorted({fold(each.name) for each in proxies})))
+    return (connect_topic(name), *map(topic, sorted(set(proxies))))
 
 
 def has_meta(meta: dict[str, str] | None, wanted: dict[str, str]) -> bool:
