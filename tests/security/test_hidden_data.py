@@ -39,13 +39,14 @@ from registry.server.reading.reads import Reads
 from registry.server.secrets.keeper import SecretKeeper, SecretSettings
 from registry.state import recent
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
-from registry.state.acl.grants import Grant, RuleText
+from registry.state.acl.grants import Grant, RuleText, permissions_of
 from registry.state.backup.dump import STATE_STOP
-from registry.state.base import Query, ReadOptions
+from registry.state.base import Query, ReadOptions, Refused
 from registry.state.catalog import lookup
 from registry.state.catalog.permissions import may_read_node
 from registry.state.catalog.records import NODES, node_topic
 from registry.state.machine import SCHEMA
+from registry.state.memory_query import MemoryQuery
 from registry.state.recent import Followed
 from registry.state.schema import declared_in
 from registry.state.tables import Table
@@ -213,6 +214,13 @@ UNCHANGING = {
     *("config-rollout-activity", "config-rollout-results", "config-trials"),
 }
 
+#: The queries that can also filter a finished result.
+FILTERING = [
+    kind
+    for kind in SCHEMA.queries
+    if kind.visible is not unfiltered and not issubclass(kind, MemoryQuery)
+]
+
 States = list[tuple[Replica, str]]
 
 
@@ -270,6 +278,20 @@ async def test_hidden_rows_cost_a_read_no_memory_and_no_longer_step(
 ) -> None:
     found = await growing(kind, states, clock)
     assert not found, "\n".join(found)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", FILTERING, ids=lambda kind: kind.__name__)
+async def test_a_narrow_token_still_gets_its_part(
+    kind: type[Query], states: States, clock: CallClock
+) -> None:
+    replica, session = states[0]
+    permissions = permissions_of(GRANTS["narrow"], "deny", "dc1")
+    for query in queries_of(kind, session):
+        with suppress(PermissionDenied):
+            part = (await reads_of(replica).read(query, ReadOptions(), "narrow")).value
+            if (whole := replica.ask(query)) is not None and not isinstance(whole, Refused):
+                assert part == query.visible(permissions, whole), query
 
 
 @pytest.mark.slow

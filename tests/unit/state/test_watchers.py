@@ -64,6 +64,7 @@ from registry.state import kv
 from registry.state.acl import grants, replicas
 from registry.state.authority import GetAuthorityCertificate
 from registry.state.base import Command, Query
+from registry.state.catalog import lookup
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.health import (
     AllHealth,
@@ -364,7 +365,10 @@ def test_readers_are_woken_when_their_answer_changes(
 ) -> None:
     # A session that ends releases its locks one by one.
     monkeypatch.setattr(kv, "RELEASED_MAX", 1)
+    usual = lookup.PROXIES_MAX
     for number, commands in enumerate(histories()):
+        # In every third history, the readers of a service with two proxies wait for any change.
+        monkeypatch.setattr(lookup, "PROXIES_MAX", usual if number % 3 else 1)
         if not any(errors_after(commands)):
             continue
         commands = shortest(commands)

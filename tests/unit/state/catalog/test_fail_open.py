@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from registry.acl.permissions import Permissions
+from registry.acl.rules import parse_rules
 from registry.features.queries.definitions import Failover, PreparedQuery, ServiceQuery
 from registry.features.queries.state import run_query
 from registry.state.base import Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.values.catalog import Check, Service
+from support.access.guarded import rules
 from support.agents.state import Replica
 
 #: The check and its status, by the letter of an event.
@@ -108,3 +111,17 @@ def test_an_invalid_share_is_refused(share: str) -> None:
     refused = after("").apply(registration("a", "+", share))
     assert isinstance(refused, Refused)
     assert 'such as "50%"' in refused.reason
+
+
+@pytest.mark.parametrize(("story", "count"), [("+abc -a", 0), ("+abc -ab", 1)])
+def test_hidden_instances_count_for_the_share(story: str, count: int) -> None:
+    reader = after(story).machine.reader
+    permissions = Permissions(parse_rules(rules(node="=a:read", service="web:read")))
+    query = ServiceHealth(name="web", passing_only=True)
+    cached = (row for _, row in query.named_rows(reader, b"", None))
+    for _, rows in (
+        query.run_as(permissions, reader),
+        query.select(permissions, reader, cached),
+        AllHealth(passing_only=True).run_as(permissions, reader),
+    ):
+        assert [row.node.node for row in rows] == ["a"] * count
