@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from registry.acl.rules import NAMED, named_blocks, read_document
+from registry.characters import fold
 from registry.errors import InvalidRules
 from registry.values.text.hcl import quote_hcl, top_level_parts
 
@@ -29,7 +30,7 @@ def translate_rules(text: str) -> str:
 
 def _translated(member: str) -> Iterator[str]:
     for word, value in read_document(member).items():
-        resource = word.lower().removesuffix("_prefix")
+        resource = fold(word).removesuffix("_prefix")
         if resource not in NAMED:
             yield _attribute(word, value)
             continue
@@ -40,4 +41,4 @@ def _translated(member: str) -> Iterator[str]:
 
 def _attribute(key: str, value: Any) -> str:
     shown = json.dumps(value).replace("${", r"\u0024{")
-    return f"{key if key.isidentifier() else quote_hcl(key)} = {shown}"
+    return f"{key if key.isascii() and key.isidentifier() else quote_hcl(key)} = {shown}"

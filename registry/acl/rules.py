@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
+from registry.characters import fold, is_matched_by_python
 from registry.errors import HclError, InvalidRules
 from registry.values.sizes import limits
 from registry.values.text.hcl import HclReader, quote_hcl
@@ -79,7 +80,7 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
     """
     rules = []
     for spelling, value in read_document(text).items():
-        word = spelling.lower()
+        word = fold(spelling)
         resource = word.removesuffix("_prefix")
         if is_one_of(word, UNNAMED) and value != "":
             rules.append(AclRule(word, "", False, _level(value, word, word), policy))
@@ -103,8 +104,10 @@ def read_document(text: str) -> dict[str, Any]:
 
 def rules_error(text: str, policy: str = "") -> str | None:
     """Return the error message if `text` does not parse as the rules of a policy, else None."""
+    # This fills the cache of `parse_rules`, which must hold only what the table gives.
+    parse = parse_rules.__wrapped__ if is_matched_by_python(text) else parse_rules
     try:
-        parse_rules(text, policy, legacy=False)  # also fills the cache of `parse_rules`
+        parse(text, policy, legacy=False)
     except InvalidRules as error:
         return str(error)
     return None
@@ -132,7 +135,7 @@ def _levels(
     resource: Resource, word: str, name: str, body: dict[str, Any]
 ) -> Iterator[tuple[Resource, RuleLevel]]:
     """Yield each resource that a block controls, with its level."""
-    attributes = {key.lower(): value for key, value in body.items()}
+    attributes = {fold(key): value for key, value in body.items()}
     yield resource, _level(attributes.get("policy", ""), resource, word, name)
     if resource in ATTRIBUTES:
         attribute, controlled = ATTRIBUTES[resource]
@@ -144,7 +147,7 @@ def _level(value: Any, resource: Resource, word: str, name: str | None = None) -
     if not isinstance(value, str):
         raise _unreadable(f'the level of {word} must be a string such as "read"')
     levels = _LEVELS.get(resource, _USUAL_LEVELS)
-    level = value.lower()
+    level = fold(value)
     if not is_one_of(level, levels):
         remedy = "" if name is None else f" for {quote(name)}: use one of {', '.join(levels)}"
         raise InvalidRules(f"Invalid {word} policy: {quote(value)}{remedy}")

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
+from registry.characters import fold
 from registry.http.operations import ARGUMENT, EACH, HttpError, Requires
 
 BLOCKED: Final = "Endpoint is blocked by agent configuration"
@@ -106,4 +107,4 @@ class Subjects:
 
 def _comparable(path: str) -> str:
     """Lower-case a path for comparison, unless it names a key: only keys are case-sensitive."""
-    return path if path.startswith(_KEYS) else path.lower()
+    return path if path.startswith(_KEYS) else fold(path)

@@ -97,6 +97,7 @@ from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.authorization import Authorization, admit_without_token
 from registry.server.writing.levels import FeatureLevels
 from registry.server.writing.missing import refusing_steps
+from registry.server.writing.new_characters import keep_rows_reachable
 from registry.server.writing.new_nodes import wait_for_node
 from registry.server.writing.proposals import Proposer
 from registry.server.writing.reencryption import reencryption
@@ -108,6 +109,7 @@ from registry.state.base import Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KeyCommand
+from registry.state.level import RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
 from registry.state.recent import LEADERSHIP
@@ -314,6 +316,7 @@ def _write_steps(
         retry_step(SCHEMA.commands),
         access.first_step,
         WriteStep("check level", prepared, core.proposer.check_level),
+        WriteStep("keep rows reachable", (RaiseLevel,), partial(keep_rows_reachable, core.machine)),
         *missing,
         WriteStep("validate", (KeyCommand,), validation.run),
         *guards,

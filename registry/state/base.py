@@ -251,6 +251,14 @@ class Command(
         if "apply" in vars(cls):
             validate_declared(cls, Command, "authorize")
 
+    @property
+    def is_deletion(self) -> bool:
+        """Whether the command stores none of its names, so that no character in them is refused.
+
+        A subclass may set `is_deletion = True` (`registry.server.writing.new_characters`).
+        """
+        return False
+
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Raise `PermissionDenied` unless the token may do this
         (`registry.state.acl.declarations`)."""

@@ -1,7 +1,8 @@
 """Bounds for the values in a command.
 
 The type of a field can carry a bound: `flags: Unsigned`. Otherwise an integer must fit in 64 signed
-bits, a float must be finite, and untyped data may be nested at most `NESTING_MAX` levels deep.
+bits, a float must be finite, and untyped data may be nested at most `NESTING_MAX` levels deep. It
+must not contain an extension type of MessagePack.
 
 Bounds are checked when a command is proposed, never when it is applied: a version with other bounds
 may have accepted an entry of the log. Other servers may have applied that entry, and all servers
@@ -100,4 +101,6 @@ def _validate_nesting(kind: type, value: Any) -> _Anything:
 def _parts(value: Any) -> Iterable[Any]:
     if isinstance(value, dict):
         return value.values()
+    if isinstance(value, msgspec.msgpack.Ext):  # its text would differ from server to server
+        raise ValueError("An extension type of MessagePack is not allowed")
     return value if isinstance(value, list) else ()

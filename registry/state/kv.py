@@ -29,6 +29,7 @@ from typing import Final
 
 import msgspec
 
+from registry.characters import fold
 from registry.state.acl.declarations import (
     needs,
     servers_only,
@@ -414,12 +415,12 @@ def _touch_locks(tx: Transaction, session: str) -> None:
 
 def _lock_row(session: str, key: bytes) -> bytes:
     # Clients may write the same session id in upper case.
-    return _LOCKS + encode_parts(session.lower()) + key
+    return _LOCKS + encode_parts(fold(session)) + key
 
 
 def session_locks_topic(session: str) -> Topic:
     """Touched when the session acquires or releases a lock."""
-    return ("session-locks", session.lower())
+    return ("session-locks", fold(session))
 
 
 def all_locks(reader: Reader) -> Iterator[tuple[str, bytes]]:
@@ -442,7 +443,7 @@ def release_keys(tx: Transaction, session: str, release: LockRelease) -> None:
     room = RELEASED_MAX - tx.released
     keys = held_keys(tx, session, room + 1)
     if len(keys) > room:
-        tx.put(_RELEASES + session.lower().encode(), _encode(release))
+        tx.put(_RELEASES + fold(session).encode(), _encode(release))
         tx.decoded.pop(_RELEASES, None)  # see `has_ended_locks`
         tx.touch(RELEASES_TOPIC)
         return
@@ -480,7 +481,7 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
     entry = decode_entry(raw)
     if not entry.session:
         return entry
-    release = _pending_release(tx, entry.session.lower().encode())
+    release = _pending_release(tx, fold(entry.session).encode())
     if release is None:
         return entry
     _release(tx, key, entry, release)

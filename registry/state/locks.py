@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.characters import fold
 from registry.state import kv
 from registry.state.acl.declarations import (
     any_token,
@@ -60,7 +61,7 @@ def _has_misplaced_hyphens(tx: Transaction, given_id: str, session: Session) -> 
 
     Before feature level 3, these ids were accepted.
     """
-    return given_id.lower() != session.id.lower() and state_level(tx) >= 3
+    return fold(given_id) != fold(session.id) and state_level(tx) >= 3
 
 
 def unlock_key(

@@ -40,6 +40,7 @@ from registry.state.catalog.permissions import (
 )
 from registry.state.catalog.records import fold, get_check, get_node
 from registry.state.invariants import Invariants, assert_keyed, assert_keys
+from registry.state.names import NamedRows
 from registry.state.tables import PlainRows, Table, rows_under, text_key, u64_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
@@ -69,7 +70,7 @@ SESSIONS = Table("sessions", Session, snapshot_type="Session")
 
 
 def _normalized_id(session_id: str) -> str:
-    return session_id.replace("-", "").lower()
+    return fold(session_id.replace("-", ""))
 
 
 def _session_topic(key: str) -> Topic:
@@ -171,6 +172,11 @@ def _index_rows(key: str, session: Session) -> list[bytes]:
     return [rows + key.encode() for rows in (_NODES + encode_parts(fold(session.node)), *of_checks)]
 
 
+NAMED_ROWS: Final = NamedRows(
+    SESSIONS, lambda it: _index_rows(_normalized_id(it.id), it), lambda it: f"session {it.id}"
+)
+
+
 def _note_renewal(tx: Transaction, session: Session) -> None:
     if session.ttl_ns:
         tx.put(_RENEWALS + _normalized_id(session.id).encode(), encode_u64(tx.now_ms))
@@ -259,6 +265,7 @@ class SessionDestroy(Command[bool], tag="session-destroy", frozen=True, kw_only=
     rpc_name = "Session.Apply"
     timer = "session.apply"
     authorize = _writes_session
+    is_deletion = True
 
     def apply(self, tx: Transaction) -> bool | Refused:
         session = find_session(tx, self.id)
@@ -386,7 +393,7 @@ def invariants(reader: Reader) -> None:
             check = get_check(reader, each.node, check_id)
             assert check, f"a session has its checks: {each}"
             assert check.status != CRITICAL, f"a critical check has no session: {each}"
-    live = {each.id.lower() for each in sessions.values()}
+    live = {fold(each.id) for each in sessions.values()}
     ended = kv.ended_holders(reader)
     assert live.isdisjoint(ended), f"a live session keeps its locks: {live & ended}"
     for holder, key in kv.all_locks(reader):

@@ -88,6 +88,10 @@ class KvOperation(
     or_empty: bool = False
 
 
+def _deletes(operation: _CatalogOperation) -> bool:
+    return operation.verb in ("delete", "delete-cas")
+
+
 class NodeOperation(msgspec.Struct, frozen=True, kw_only=True, tag="node", omit_defaults=True):
     """One operation on a node.
 
@@ -97,6 +101,8 @@ class NodeOperation(msgspec.Struct, frozen=True, kw_only=True, tag="node", omit_
     verb: Verb
     node: Node
 
+    is_deletion = property(_deletes)
+
 
 class ServiceOperation(
     msgspec.Struct, frozen=True, kw_only=True, tag="service", omit_defaults=True
@@ -105,10 +111,14 @@ class ServiceOperation(
     node: str
     service: Service
 
+    is_deletion = property(_deletes)
+
 
 class CheckOperation(msgspec.Struct, frozen=True, kw_only=True, tag="check", omit_defaults=True):
     verb: Verb
     check: Check
+
+    is_deletion = property(_deletes)
 
 
 _CatalogOperation = NodeOperation | ServiceOperation | CheckOperation
@@ -444,7 +454,7 @@ class _Target(NamedTuple):
     def __str__(self) -> str:
         """The name in error texts: `node "a"`, `check "b" on node "a"`."""
         names = " on node ".join(map(quote, reversed(self.key)))
-        return f"{type(self.record).__name__.lower()} {names}"
+        return f"{fold(type(self.record).__name__)} {names}"
 
 
 def _target(op: _CatalogOperation) -> _Target:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from socket import AF_INET, AF_INET6, inet_pton
 from typing import Any, Final
 
 import msgspec
 
+from registry.characters import SPACES, upper
+from registry.characters import fold as fold
 from registry.values.fields.bounds import Unsigned
 from registry.values.sizes.limits import CHECK_NAME
 from registry.values.text.quote import quote
@@ -267,7 +269,7 @@ def ports_error(ports: Sequence[ServicePort], port: int) -> str | None:
     """The error if a service has these ports and this single `port` (0 = not set), or None."""
     names = set()
     for each in ports:
-        if not each.name.strip():
+        if not each.name.strip(SPACES):
             return "Ports.Name cannot be empty"
         if not 0 < each.port <= PORT_MAX:
             return f"Ports.Port must be between 1 and {PORT_MAX}"
@@ -341,14 +343,10 @@ def _metadata_pair_error(
     return None
 
 
-#: Case-folds a name or id. The catalog compares names and ids in this form.
-fold: Callable[[str], str] = str.lower
-
-
 def aliases_of(name: str, meta: Mapping[str, str] | None) -> list[str]:
     """Return an instance's Eureka aliases. Registering it needs write access to each of them."""
     if not meta:
         return []
     # Go through upper case, as the clients do: it turns some letters, such as "ſ", into ASCII.
-    listed = ",".join(meta.get(key, "") for key in ALIAS_KEYS).upper().lower()
-    return sorted({each.strip() for each in listed.split(",")} - {"", fold(name)})
+    listed = fold(upper(",".join(meta.get(key, "") for key in ALIAS_KEYS)))
+    return sorted({each.strip(SPACES) for each in listed.split(",")} - {"", fold(name)})

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final
 
+from registry.characters import SPACES, as_text, fold
 from registry.values.catalog import PORT_MAX
 from registry.values.proxy_settings import Settings
 from registry.values.text.quote import listed, quote
@@ -46,8 +47,8 @@ def mesh_error(
 
 
 def _proxy_errors(port: int, proxy: Settings, connect: Settings) -> Iterable[str]:
-    name = str(proxy.get("DestinationServiceName", ""))
-    if not name.strip():
+    name = as_text(proxy.get("DestinationServiceName", ""))
+    if not name.strip(SPACES):
         yield "Proxy.DestinationServiceName must be non-empty for Connect proxy services"
     if name == "*":
         yield "Proxy.DestinationServiceName must not be a wildcard for Connect proxy services"
@@ -108,10 +109,11 @@ def _exposed_path_errors(paths: Iterable[Settings]) -> Iterable[str]:
             (not 0 < port <= PORT_MAX, f"expose.paths: invalid listener port: {port}"),
         )
         yield from (text for wrong, text in rules if wrong)
-        protocol = str(each.get("Protocol", "")).lower()
+        protocol = fold(as_text(each.get("Protocol", "")))
         if protocol and protocol not in _EXPOSED_PROTOCOLS:
+            shown = as_text(path)
             known = " ".join(_EXPOSED_PROTOCOLS)
-            yield f"protocol '{protocol}' not supported for path: {path}, must be in: [{known}]"
+            yield f"protocol '{protocol}' not supported for path: {shown}, must be in: [{known}]"
 
 
 def _gateway_errors(kind: str, port: int, proxy: Settings, connect: Settings) -> Iterable[str]:

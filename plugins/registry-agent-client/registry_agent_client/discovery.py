@@ -148,7 +148,8 @@ class Catalog:
         # So even the first read can succeed without servers.
         wanted = {"cached": "", "stale": "", "dc": query.datacenter or None}
         wanted |= {"prefer": "_agent", "tag": query.tag or None}
-        path = path_of("/v1/health/service", query.name.lower())
+        # Only the servers fold other letters, because versions of Python disagree about some.
+        path = path_of("/v1/health/service", query.name.encode().lower().decode())
         watch = Watch(self._connection, path, wanted, (), Freshness(self._connection, WAIT_S))
         known = self._inherited.get(query)
         try:

@@ -12,6 +12,7 @@ from registry.agent.local.maintenance import maintenance_id
 from registry.agent.local.preparing import service_checks
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck
+from registry.characters import fold
 from registry.errors import Decision, NotFound, PermissionDenied
 from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
@@ -80,10 +81,10 @@ class LocalPermissions:
         check_id = check.id or check.name
         if self._local.check(check_id):
             self.validate_check_change(check_id)
-        folded = check_id.lower()  # the catalog ignores the case of ids
+        folded = fold(check_id)  # the catalog ignores the case of ids
         # A check with a reserved id could hide the node's failure, or block the maintenance mode of
         # another service.
-        is_reserved = folded == SERF_CHECK_ID.lower() or is_maintenance_id(folded)
+        is_reserved = folded == fold(SERF_CHECK_ID) or is_maintenance_id(folded)
         if is_reserved and check_id != maintenance_id(check.service_id):
             self._validate_owner("", "write")
 

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
+from registry.characters import is_printable
 from registry.cli.command import CommandError, Invocation, command, fails_as, read_data
 from registry.cli.commands.kv import decode_base64
 from registry.cli.json_input import parse_json
@@ -122,7 +123,7 @@ def _together(batch: list[_Entry], operations: list[bytes]) -> _Write:
 def _alone(entry: _Entry) -> _Write:
     operation = _operation(entry)
     fits_json = len(operation) < _BODY_BYTES_MAX and not _HALF_LETTER.search(entry.key)
-    if fits_json and not entry.key.isprintable():  # an agent refuses such a key in a URL
+    if fits_json and not is_printable(entry.key):  # an agent refuses such a key in a URL
         return _together([entry], [operation])
     parameters = {"flags": entry.flags or None}
     return _Write([entry], key_path("/v1/kv", entry.key), parameters, entry.value)

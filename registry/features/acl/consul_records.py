@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from registry.acl.legacy import translate_rules
 from registry.acl.rules import read_document, rules_error
+from registry.characters import fold
 from registry.errors import InvalidRules, RegistryError
 from registry.features.acl.consul_export import write_records
 from registry.features.acl.state import login
@@ -180,7 +181,7 @@ def _policy(importer: Importer, record: Any) -> None:
             raise RecordRefused(str(error)) from None
         refuse_on(rules_error(rules, name))
         if fields.scopes:  # the community edition ignores these blocks, as we do
-            words = (word.lower() for word in read_document(rules))
+            words = (fold(word) for word in read_document(rules))
             if any(word.startswith(("namespace", "partition")) for word in words):
                 raise RecordRefused("it has rules for namespaces or partitions")
         _save_named(importer, POLICIES, replace(policy, rules=rules))
@@ -199,7 +200,7 @@ def _role(importer: Importer, record: Any) -> None:
 
 
 def _save_named(importer: Importer, table: NamedTable[_Named], record: _Named) -> None:
-    record = replace(record, id=record.id.lower())
+    record = replace(record, id=fold(record.id))
     refuse_on(strict_uuid_error(record.id) or size_refusal(record))
     refuse_on(naming_error(importer.tx, table, record, is_new=True))
     refuse_on(table.get(importer.tx, record.id) and _DUPLICATE)
@@ -237,7 +238,7 @@ def _login_type(importer: Importer, method: AclAuthMethod) -> tuple[LoginType, l
 
 def _binding_rule(importer: Importer, record: Any) -> None:
     fields = Fields(record)
-    rule_id = fields.take("ID", str).lower()
+    rule_id = fold(fields.take("ID", str))
     with importer.record("binding rules", rule_id, fields, exact=True):
         rule = fields.build(BindingRule, id=rule_id)
         refuse_on(strict_uuid_error(rule_id))

@@ -30,6 +30,7 @@ from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult, read_for_lookup
 from registry.agent.reading import Found, read, unless_away
 from registry.agent.views.renderings import FromView, Renderings, Source
+from registry.characters import fold
 from registry.errors import (
     ConfigError,
     NoPath,
@@ -352,8 +353,8 @@ class Answerer:
             self.agent.metrics.count("dns.stale_queries")
 
     def _is_own_node(self, query: object) -> bool:
-        own = self.agent.node_name.lower()
-        return isinstance(query, NodeServices) and query.node.lower() == own
+        own = fold(self.agent.node_name)
+        return isinstance(query, NodeServices) and fold(query.node) == own
 
 
 def _size(reply: Reply) -> int:

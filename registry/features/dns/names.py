@@ -23,6 +23,8 @@ import dns.reversename
 from dns.name import Name
 from dns.rdatatype import RdataType
 
+from registry.characters import fold
+
 _ARPA = dns.name.from_text("arpa.")
 
 
@@ -85,7 +87,7 @@ def parse(name: Name, zone: Name, rdtype: int) -> Lookup | None:
     if not count:
         return Lookup(LookupKind.ZONE)
     labels = [label.decode("utf-8", "replace") for label in name.labels[:count]]
-    words = [label.lower() for label in labels]
+    words = [*map(fold, labels)]
     for at in range(count - 1, -1, -1):
         is_port = words[at + 1 : at + 2] == ["port"] and "service" in words[:at]
         if (kind := _KINDS.get(words[at])) and not is_port:

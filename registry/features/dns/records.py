@@ -13,6 +13,7 @@ import msgspec
 from dns.rdataclass import IN
 from dns.rdatatype import AAAA, CNAME, SOA, SRV, TXT, A
 
+from registry.characters import fold
 from registry.config.values import Soa
 from registry.features.dns.names import domain_name, labels_of
 from registry.values.catalog import InstanceHealth, Node, ServicePort
@@ -84,7 +85,7 @@ class InstanceAddress(msgspec.Struct, frozen=True, gc=False):
 def port_named(instance: InstanceHealth, name: str) -> ServicePort | None:
     """Return the port with this name (case-insensitive), or None."""
     ports = instance.service.ports or ()
-    return next((port for port in ports if port.name.lower() == name.lower()), None)
+    return next((port for port in ports if fold(port.name) == fold(name)), None)
 
 
 def place_of(instance: InstanceHealth, *, wan: bool, port_name: str = "") -> InstanceAddress:
@@ -223,7 +224,7 @@ def meta_records(owner: WireName, ttl: int, meta: dict[str, str] | None) -> list
 
 def _txt_text(key: str, value: str) -> str:
     """Return `key=value`, with special characters in the key escaped (RFC 1464)."""
-    if key.lower().startswith(_VALUE_ONLY_PREFIX):
+    if fold(key).startswith(_VALUE_ONLY_PREFIX):
         return value
     key = key.replace("`", "``").replace("=", "`=")
     key = _OUTER_BLANKS.sub(lambda blanks: "".join(f"`{each}" for each in blanks[0]), key)

@@ -39,6 +39,7 @@ from dns.rdatatype import RdataType
 from msgspec import structs
 
 from registry.agent.lookups import LookupRequest, LookupResult
+from registry.characters import fold
 from registry.errors import NoPath
 from registry.features.dns import records
 from registry.features.dns.names import (
@@ -356,7 +357,7 @@ class _Search:
         return self._with([self.soa, *servers] if self.rdtype == RdataType.ANY else servers, glue)
 
     def _node(self, lookup: Lookup) -> Steps[Reply]:
-        query = NodeServices(node=lookup.name.lower())
+        query = NodeServices(node=fold(lookup.name))
         found: NodeServicesResult | None = yield Read(query, lookup.datacenter)
         if found is None:
             further = HasNamesBelow(kind="node", name=query.node)
@@ -429,7 +430,7 @@ class _Search:
         self.is_reusable = False
         client = self.question.subnet or self.question.client
         request = LookupRequest(
-            name=lookup.name.lower(),
+            name=fold(lookup.name),
             client=client,
             locality=self.rules.locality,
         )
@@ -631,7 +632,7 @@ def health_query(lookup: Lookup) -> ServiceHealth:
 
     It ignores tag, port and case, so that all DNS names of the service share one cached result.
     """
-    return ServiceHealth(name=lookup.name.lower(), connect=lookup.kind is LookupKind.CONNECT)
+    return ServiceHealth(name=fold(lookup.name), connect=lookup.kind is LookupKind.CONNECT)
 
 
 def _dotted(lookup: Lookup, *, is_optional: bool = False) -> Steps[list[str]]:
@@ -656,7 +657,7 @@ def _has_names_below(lookup: Lookup, healthy: list[InstanceHealth]) -> bool:
     ending = f"{lookup.port}.port" if lookup.port else lookup.tag
     names = [tag for each in healthy for tag in each.service.tags or ()]
     names += [f"{port.name}.port" for each in healthy for port in each.service.ports or ()]
-    return any(name.lower().endswith(f".{ending.lower()}") for name in names)
+    return any(fold(name).endswith(f".{fold(ending)}") for name in names)
 
 
 def _wire(name: Name) -> WireName:

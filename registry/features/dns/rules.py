@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 from dns.name import Name
 
+from registry.characters import fold
 from registry.config.values import AgentConfig, DnsConfig, Soa
 from registry.features.dns.names import domain_name
 from registry.features.dns.records import TTL_MAX
@@ -46,7 +47,7 @@ class Rules(msgspec.Struct, frozen=True):
     def from_config(cls, config: AgentConfig) -> Rules:
         """Build the rules from the configuration. Raise `ValueError` for an invalid domain."""
         given = config.dns_config
-        ttls = {name.lower(): ttl_seconds(ttl) for name, ttl in given.service_ttl_ns.items()}
+        ttls = {fold(name): ttl_seconds(ttl) for name, ttl in given.service_ttl_ns.items()}
         prefixes = {name[:-1]: ttl for name, ttl in ttls.items() if name.endswith("*")}
         names = [name for name in (config.domain, config.alt_domain) if name]
         return cls(
@@ -73,7 +74,7 @@ class Rules(msgspec.Struct, frozen=True):
 
     def service_ttl(self, service: str) -> int:
         """Return the TTL for the exact name, else for the longest matching `prefix*`, else 0."""
-        name = service.lower()
+        name = fold(service)
         if name in self.exact_ttls:
             return self.exact_ttls[name]
         return next((ttl for prefix, ttl in self.prefix_ttls if name.startswith(prefix)), 0)

@@ -49,11 +49,13 @@ from registry.state.catalog.lookup import find_instances, has_meta, instance_top
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import WARM_TOPIC, fold
 from registry.state.invariants import Invariants, assert_index, assert_keyed
+from registry.state.names import NamedRows
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, PASSING, InstanceHealth, Locality, Service
 from registry.values.health import traffic
+from registry.values.text.quote import quote
 from registry.values.text.uuids import loose_uuid_error
 
 _INDEX = "prepared-queries"
@@ -127,6 +129,7 @@ class DeleteQuery(Command[bool], tag="query-delete", frozen=True, kw_only=True):
     is_contested = True
     rpc_name = "PreparedQuery.Apply"
     timer = "prepared-query.apply"
+    is_deletion = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, None, _find_query(reader, self.id))
@@ -486,9 +489,9 @@ def _is_usable(each: InstanceHealth, wanted: ServiceQuery) -> bool:
 
 
 def _tags_match(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bool:
-    have = {tag.lower() for tag in tags or ()}
+    have = {fold(tag) for tag in tags or ()}
     return all(
-        tag[1:].lower() not in have if tag.startswith("!") else tag.lower() in have
+        fold(tag[1:]) not in have if tag.startswith("!") else fold(tag) in have
         for tag in wanted or ()
     )
 
@@ -504,3 +507,10 @@ def invariants(reader: Reader) -> None:
     assert_index(reader, BY_SESSION, by_session)
     for each in bound:
         assert sessions.find_session(reader, each.session), f"a query has its session: {each.id}"
+
+
+NAMED_ROWS = NamedRows(
+    QUERIES,
+    lambda it: [NAMES.key(fold(it.name))] if it.name else [],
+    lambda it: f"prepared query {quote(it.name)}",
+)

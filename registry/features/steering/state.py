@@ -266,6 +266,8 @@ class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_o
 
     label: str = ""
 
+    is_deletion = True
+
     def visible(
         self, permissions: Permissions, value: UndrainOutcome | Refused
     ) -> UndrainOutcome | Refused:
@@ -325,6 +327,10 @@ class SetWeight(TargetCommand[WeightOutcome], tag="weight-set", frozen=True, kw_
     """Set the weight of a target, or with None remove it."""
 
     weight: int | None
+
+    @property
+    def is_deletion(self) -> bool:
+        return self.weight is None
 
     def apply(self, tx: Transaction) -> WeightOutcome | Refused:
         target = _as_stored(tx, self.target)

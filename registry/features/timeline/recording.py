@@ -231,7 +231,7 @@ def _service_entry(service: Service, action: str) -> Entry:
 def _owner(record: Any) -> tuple[str, str]:
     """The node and service id of a node, of a service, or of the owner of a check."""
     service_id = record.id if type(record) is Service else getattr(record, "service_id", "")
-    return record.node.lower(), service_id.lower()
+    return fold(record.node), fold(service_id)
 
 
 def _registration(old: object, new: object) -> str:

@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from registry import characters
 from registry.http.api import HTML_TYPE, ApiResponse, Handler, Route, Routes, decode_path
 from registry.http.operations import Operation
 from registry.http.responses.public_paths import reference
@@ -150,9 +151,9 @@ def clean_path(path: str) -> str:
 
 def is_printable(path: str) -> bool:
     """Whether a decoded path is printable. Invalid UTF-8 bytes count as printable."""
-    if path.isprintable():
+    if characters.is_printable(path):
         return True
-    return path.encode("utf-8", "surrogateescape").decode("utf-8", "replace").isprintable()
+    return characters.is_printable(path.encode(errors="surrogateescape").decode(errors="replace"))
 
 
 def location(raw_path: bytes, query: bytes) -> str:

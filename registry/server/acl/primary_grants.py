@@ -20,6 +20,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from registry.characters import is_printable
 from registry.errors import Overloaded, RegistryError, Unavailable
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import shielded
@@ -107,14 +108,14 @@ class PrimaryGrants:
             return grant_of(self._reader, secret)
         if secret in self._cache:
             return self._cache[secret][0]
-        if self._failure is None or not secret.isprintable() or self.is_stored(ANONYMOUS_SECRET):
+        if self._failure is None or not is_printable(secret) or self.is_stored(ANONYMOUS_SECRET):
             return None
         return Grant("", down_policy="allow" if self._settings.down_policy == "allow" else "deny")
 
     async def refresh(self, secret: str, *, waits: bool = True) -> None:
         """Ask the primary about a token that is not stored, unless the last answer is fresh."""
         cached = self._cache.get(secret)
-        if (cached is not None and self._now_s() < cached[1]) or not secret.isprintable():
+        if (cached is not None and self._now_s() < cached[1]) or not is_printable(secret):
             return
         if self._task_error is not None:
             self._failed(secret, self._task_error)

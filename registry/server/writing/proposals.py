@@ -9,14 +9,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
-from registry.errors import NoLeader
+from registry.errors import NoLeader, ServerTooOld
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.consensus import Consensus
+from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.large_nodes import is_large, propose_in_groups
 from registry.server.writing.levels import FeatureLevels
+from registry.server.writing.new_characters import has_new_characters, settle
 from registry.server.writing.steps import Proceed, Write
 from registry.state.acl.rechecked import Rechecked
 from registry.state.acl.tables import acl_index
@@ -34,6 +37,7 @@ from registry.state.limits import (
     validate_size_without_values,
 )
 from registry.state.machine import StateMachine, encode_command
+from registry.state.names import TABLE_LEVEL
 from registry.state.txn import Txn, TxnOutcome
 from registry.values.fields.levels import Need
 from registry.values.reporting.recorder import Recorder
@@ -85,6 +89,10 @@ class Proposer:
             await self._validate_oldest_level()
         if (need := needed_level(command)).level > 1:
             await self.admit(command, need)
+        if not self._machine.uses_table and has_new_characters(command):
+            if isinstance(settled := await self._settle(command, checked), Refused):
+                return settled
+            command, checked = settled
         if (
             isinstance(command, _NODE_COMMANDS)
             and self._consensus.is_leader
@@ -104,6 +112,16 @@ class Proposer:
         if command.timer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
+
+    async def _settle(
+        self, command: Command[T], checked: set[str] | None
+    ) -> tuple[Command[T], set[str] | None] | Refused:
+        """Decide about characters that the servers' Pythons may treat differently."""
+        await self._consensus.read_barrier(consistent=False)  # a new leader may be behind
+        with suppress(ServerTooOld):
+            await self.admit(command, Need(TABLE_LEVEL))  # raises the level of a new cluster
+            return command, checked
+        return await read_on_snapshot(self._machine.snapshot(), partial(settle, command, checked))
 
     async def _validate_oldest_level(self) -> None:
         """Write nothing in a cluster that this server is about to refuse. Raises `NoLeader`."""
@@ -132,6 +150,10 @@ class Proposer:
     async def _dry_run(self, command: Command[T]) -> T | Refused:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         await self.admit(command, needed_level(command))
+        if not self._machine.uses_table and has_new_characters(command):
+            if isinstance(settled := await self._settle(command, None), Refused):
+                return settled
+            command = settled[0]
         command = command.stamped(time.time_ns() // 1_000_000)
         self._encode(command, None)  # only to raise the size and range errors of a real write
         machine = self._machine

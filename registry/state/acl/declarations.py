@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from registry.acl.permissions import Decision, Permission, Permissions
+from registry.characters import fold
 from registry.errors import PermissionDenied
 from registry.storage.store import Reader
 from registry.words import Access, Resource
@@ -58,7 +59,7 @@ def hides_name(permissions: Permissions, resource: Resource, name: str) -> bool:
 
     ACL rules are case-sensitive but the catalog is not: a request for `DB` also finds `db`.
     """
-    return not all(permissions.would_allow(resource, it, "read") for it in (name, name.lower()))
+    return not all(permissions.would_allow(resource, it, "read") for it in (name, fold(name)))
 
 
 def validate_stored(

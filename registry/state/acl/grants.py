@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule, parse_rules
 from registry.acl.templates import rendered_policies
+from registry.characters import fold
 from registry.errors import InvalidRules
 from registry.state.acl.tables import PERMISSIONS_TOPIC as PERMISSIONS_TOPIC
 from registry.state.acl.tables import (
@@ -83,7 +84,7 @@ def permissions_of(grant: Grant, default_policy: DefaultPolicy, datacenter: str)
     rules: list[AclRule] = []
     try:
         for text in grant.texts:
-            if not text.datacenters or datacenter in map(str.lower, text.datacenters):
+            if not text.datacenters or datacenter in map(fold, text.datacenters):
                 rules += parse_rules(text.rules, text.name, legacy=text.legacy)
     except InvalidRules:
         # Another version stored rules that we cannot parse. They may deny something, so deny

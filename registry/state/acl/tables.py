@@ -21,6 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.characters import SPACES, fold
 from registry.errors import PermissionDenied
 from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
 from registry.state.invariants import Invariants, assert_index, assert_keyed
@@ -144,26 +145,21 @@ class NamedTable(Table[_Named], Generic[_Named]):
 
     def topic_of(self, link: AclLink) -> Topic:
         """Return the topic that is touched whenever the linked policy or role changes."""
-        return (
-            (self.noun, "id", link.id.lower())
-            if link.id
-            else (self.noun, "name", link.name.lower())
-        )
+        return (self.noun, "id", fold(link.id)) if link.id else (self.noun, "name", fold(link.name))
 
     def link_topics(self, links: tuple[AclLink, ...]) -> tuple[Topic, ...]:
         """Return the topics that are touched when a linked record is added, renamed or deleted."""
         return tuple(
-            (self.noun, "link", link.id.lower()) if link.id else self.topic_of(link)
-            for link in links
+            (self.noun, "link", fold(link.id)) if link.id else self.topic_of(link) for link in links
         )
 
     def named(self, reader: Reader, name: str) -> _Named | None:
-        pointer = self.names.get(reader, name.lower())
+        pointer = self.names.get(reader, fold(name))
         return None if pointer is None else self.get(reader, pointer.id)
 
     def find(self, reader: Reader, link: AclLink) -> _Named | None:
         """The record with the link's id, or with its name if the link has no id."""
-        return self.get(reader, link.id.lower()) if link.id else self.named(reader, link.name)
+        return self.get(reader, fold(link.id)) if link.id else self.named(reader, link.name)
 
     def linked(self, reader: Reader, links: tuple[AclLink, ...]) -> list[_Named]:
         """Return the existing policies or roles that `links` refer to, without duplicates."""
@@ -178,7 +174,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         known = self._take(tx, record.id)
         record = tx.with_indexes(record, known)
         self.put(tx, record, record.id)
-        self.names.put(tx, _Pointer(record.id), record.name.lower())
+        self.names.put(tx, _Pointer(record.id), fold(record.name))
         self._mark_changed(tx, record)
         note_change(tx, f"{self.noun} {record.name}", known, record)
         if known is None or known.name != record.name:
@@ -193,12 +189,12 @@ class NamedTable(Table[_Named], Generic[_Named]):
         return known
 
     def _take(self, tx: Transaction, record_id: str) -> _Named | None:
-        known = self.get(tx, record_id.lower())
+        known = self.get(tx, fold(record_id))
         if known is not None:
             self.delete(tx, known.id)
             # Replication may already have given the name to another record.
-            if self.names.get(tx, known.name.lower()) == _Pointer(known.id):
-                self.names.delete(tx, known.name.lower())
+            if self.names.get(tx, fold(known.name)) == _Pointer(known.id):
+                self.names.delete(tx, fold(known.name))
             self._mark_changed(tx, known)
         return known
 
@@ -215,7 +211,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         records = assert_keyed(reader, self, lambda each: (each.id,))
         for pointer in self.names.scan(reader):
             assert (pointer.id,) in records, f"a name has its {self.noun}: {pointer.id}"
-        assert_keyed(reader, self.names, lambda each: (records[each.id,].name.lower(),))
+        assert_keyed(reader, self.names, lambda each: (fold(records[each.id,].name),))
 
 
 POLICIES: Final = NamedTable("acl-policies", Policy, "policy", snapshot_type="ACLPolicy")
@@ -235,7 +231,7 @@ def acl_index(reader: Reader) -> int:
 
 
 def find_token(reader: Reader, accessor: str) -> Token | None:
-    return TOKENS.get(reader, accessor.lower())
+    return TOKENS.get(reader, fold(accessor))
 
 
 def token_with_secret(reader: Reader, secret: str) -> Token | None:
@@ -253,7 +249,7 @@ def save_token(tx: Transaction, token: Token) -> Token:
     known = _take_token(tx, token.accessor_id)
     token = tx.with_indexes(token, known)
     note_change(tx, _token_name(token), known, token, is_routine=bool(token.auth_method))
-    pointer = _Pointer(token.accessor_id.lower())
+    pointer = _Pointer(fold(token.accessor_id))
     TOKENS.put(tx, token, pointer.id)
     _SECRETS.put(tx, pointer, _secret_key(token.secret_id))
     if token.expires_ms:
@@ -272,18 +268,18 @@ def remove_token(tx: Transaction, accessor: str) -> Token | None:
 
 
 def _token_name(token: Token) -> str:
-    return f"token {token.accessor_id} {token.description}".rstrip()
+    return f"token {token.accessor_id} {token.description}".rstrip(SPACES)
 
 
 def _take_token(tx: Transaction, accessor: str) -> Token | None:
     token = find_token(tx, accessor)
     if token is not None:
-        TOKENS.delete(tx, accessor.lower())
+        TOKENS.delete(tx, fold(accessor))
         _SECRETS.delete(tx, _secret_key(token.secret_id))
         if token.expires_ms:
             _EXPIRY.delete(tx, *_expiry_key(token))
         if token.auth_method:
-            LOGINS.delete(tx, *login_key(token.auth_method, local=token.local), accessor.lower())
+            LOGINS.delete(tx, *login_key(token.auth_method, local=token.local), fold(accessor))
         _mark_token_changed(tx, token)
     return token
 
@@ -294,7 +290,7 @@ def _mark_token_changed(tx: Transaction, token: Token) -> None:
 
 
 def accessor_topic(accessor: str) -> Topic:
-    return ("token", accessor.lower())
+    return ("token", fold(accessor))
 
 
 def secret_topic(secret: str) -> Topic:
@@ -330,7 +326,7 @@ def content_hash(record: Token | Policy | AclRole) -> bytes:
 
 
 def login_key(auth_method: str, *, local: bool) -> tuple[str, ...]:
-    return auth_method.lower(), "local" if local else "global"
+    return fold(auth_method), "local" if local else "global"
 
 
 def _secret_key(secret: str) -> str:
@@ -338,7 +334,7 @@ def _secret_key(secret: str) -> str:
 
 
 def _expiry_key(token: Token) -> tuple[str, str]:
-    return f"{token.expires_ms:020}", token.accessor_id.lower()
+    return f"{token.expires_ms:020}", fold(token.accessor_id)
 
 
 @Invariants
@@ -348,7 +344,7 @@ def invariants(reader: Reader) -> None:
     by_secret = []
     by_expiry = []
     by_login = []
-    tokens = assert_keyed(reader, TOKENS, lambda each: (each.accessor_id.lower(),))
+    tokens = assert_keyed(reader, TOKENS, lambda each: (fold(each.accessor_id),))
     for (accessor,), token in tokens.items():
         pointer = _Pointer(accessor)
         by_secret.append(((_secret_key(token.secret_id),), pointer))

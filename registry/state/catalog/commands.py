@@ -29,6 +29,7 @@ from typing import Any
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.characters import as_text
 from registry.errors import Rejected
 from registry.state import sessions
 from registry.state.base import Command, Refused, Transaction, max_index
@@ -256,6 +257,7 @@ class Deregister(Command[bool], tag="catalog-deregister", frozen=True, kw_only=T
     rpc_name = "Catalog.Deregister"
     timer = "catalog.deregister"
     has_size_limits = False
+    is_deletion = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Require write permission on the node, or on the service that is affected."""
@@ -533,7 +535,7 @@ def _unlink_destination(tx: Transaction, service: Service) -> None:
 def connect_destination(service: Service) -> str:
     """The service for which this instance accepts mesh connections, or ""."""
     if service.kind == "connect-proxy":
-        return str((service.proxy or {}).get("DestinationServiceName", ""))
+        return as_text((service.proxy or {}).get("DestinationServiceName", ""))
     return service.name if service.connect and service.connect.get("Native") else ""
 
 

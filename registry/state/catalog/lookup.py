@@ -142,8 +142,8 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
     """Whether `tags` contains every wanted tag, ignoring case. True if `wanted` is None."""
     if wanted is None:
         return True
-    have = {tag.lower() for tag in tags or ()}
-    return all(tag.lower() in have for tag in wanted)
+    have = {fold(tag) for tag in tags or ()}
+    return all(fold(tag) in have for tag in wanted)
 
 
 def visible_instances(

@@ -11,6 +11,7 @@ from collections.abc import Container
 from typing import Any
 
 from registry.acl.permissions import Permissions
+from registry.characters import as_text
 from registry.state.acl.declarations import validate_stored
 from registry.state.catalog.records import (
     fold,
@@ -87,7 +88,7 @@ def validate_service_write(
     # The instance receives the traffic of its aliases, so the token needs write on them too.
     destinations = aliases_of(service.name, service.meta)
     if service.kind == "connect-proxy":
-        destinations.append(str((service.proxy or {}).get("DestinationServiceName", "")))
+        destinations.append(as_text((service.proxy or {}).get("DestinationServiceName", "")))
     for destination in destinations:
         permissions.validate("service", destination, "write")
         if (served := next(instances_of(reader, destination), None)) is not None:

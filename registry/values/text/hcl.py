@@ -14,6 +14,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
+from registry.characters import SPACES, TextPattern, literal
 from registry.errors import HclError
 from registry.values.sizes import limits
 from registry.values.text.quote import quote
@@ -45,12 +46,12 @@ class _Token(NamedTuple):
     column: int
 
 
-_TOKENS = re.compile(
+_TOKENS = TextPattern(
     r"""
       (?P<skip>   [ \t\r\n]+ | \#[^\n]* | //[^\n]* | /\*.*?\*/ )
     | (?P<heredoc> <<(?P<dash>-?)(?P<tag>[^\W\d]\w*)[ \t\r]*\n
                    (?P<content>.*?)^[ \t]*(?P=tag)(?=[\s,\]}]|\Z) )
-    | (?P<string> "(?: \$\{ (?: (?!\$\{) [^}\n] )*+ \} | \\. | [^"\\\n] )*+" )
+    | (?P<string> "(?> \$\{ (?> (?!\$\{) [^}\n] )*+ \} | \\. | [^"\\\n] )*+" )
     | (?P<number> -?(?: 0[xX][0-9a-fA-F]+ | (?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)? )
                   (?![\w.]) )
     | (?P<word>   [^\W\d][\w.\-]* )
@@ -61,6 +62,8 @@ _TOKENS = re.compile(
 )
 
 _ESCAPES = re.compile(r"\\(?:u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|x([0-9a-fA-F]{2})|([0-7]{3})|(.))")
+_BREAKS = "\n\v\f\r\x1c\x1d\x1e\x85\u2028\u2029"
+_LINE = re.compile(f"[^{_BREAKS}]*+(?:\r\n|[{_BREAKS}])|[^{_BREAKS}]+")
 _SIMPLE_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"}
 _WORDS = {"true": True, "false": False, "null": None}
 _DESCRIPTIONS = {
@@ -202,12 +205,12 @@ class HclReader:
     def _scan(self, text: str) -> Iterator[_Token]:
         line = 1
         line_start = 0
-        for match in _TOKENS.finditer(text):
+        for match in _TOKENS.for_text(text).finditer(text):
             kind = str(match.lastgroup)
             found = match.group()
             column = match.start() - line_start + 1
             if kind == "wrong":
-                self._fail(f"unexpected {found!r}", _Token(kind, found, line, column))
+                self._fail(f"unexpected {literal(found)}", _Token(kind, found, line, column))
             if kind == "heredoc":
                 content = match["content"]
                 yield _Token(kind, _dedent(content) if match["dash"] else content, line, column)
@@ -236,7 +239,7 @@ def top_level_parts(text: str) -> Iterator[tuple[list[str], str]]:
     comments: list[str] = []
     words: list[str] = []
     depth = 0
-    for match in _TOKENS.finditer(text):
+    for match in _TOKENS.for_text(text).finditer(text):
         found = match.group()
         if match.lastgroup == "skip":
             comments += [found.rstrip()] if found.strip() else []
@@ -254,15 +257,15 @@ def top_level_parts(text: str) -> Iterator[tuple[list[str], str]]:
 
 def _dedent(content: str) -> str:
     """Remove the indentation that all lines share, for a here-document that begins with `<<-`."""
-    lines = content.splitlines(keepends=True)
-    indents = [len(line) - len(line.lstrip(" \t")) for line in lines if line.strip()]
+    lines = _LINE.findall(content)
+    indents = [len(line) - len(line.lstrip(" \t")) for line in lines if line.strip(SPACES)]
     margin = min(indents, default=0)
     return "".join(line[margin:] for line in lines)
 
 
 def _number(text: str) -> int | float:
     digits = text.lstrip("-")
-    if digits[:2].lower() == "0x":
+    if digits[:2] in ("0x", "0X"):
         # Python refuses to print very long integers, so treat them as infinite.
         return int(text, 16) if len(digits) <= 1000 else float("inf")
     if re.fullmatch(r"[0-9]+", digits) is None:
@@ -273,4 +276,4 @@ def _number(text: str) -> int | float:
 
 def _render(token: _Token) -> str:
     """Describe a token for an error. A value is not shown, because it may be a secret."""
-    return _DESCRIPTIONS.get(token.kind) or repr(token.text)
+    return _DESCRIPTIONS.get(token.kind) or literal(token.text)

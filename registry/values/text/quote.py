@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from registry.characters import first_newer, is_printable
+
 _ESCAPES: Final = {
     '"': '\\"',
     "\\": "\\\\",
@@ -19,7 +21,10 @@ _ESCAPES: Final = {
 
 
 def quote(text: str | bytes) -> str:
-    """The text in double quotes. Escapes unprintable characters and bytes that are not UTF-8."""
+    """The text in double quotes. Escapes unprintable characters and bytes that are not UTF-8.
+
+    It also escapes characters newer than Unicode 14, to give one result at each feature level.
+    """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "surrogateescape")
     return '"' + text.translate({ord(char): _escaped(char) for char in set(text)}) + '"'
@@ -40,7 +45,7 @@ def first_few(names: Sequence[str], most: int) -> str:
 def _escaped(char: str) -> str:
     if char in _ESCAPES:
         return _ESCAPES[char]
-    if char.isprintable():
+    if not first_newer(char) and is_printable(char):
         return char
     code = ord(char)
     if 0xDC80 <= code <= 0xDCFF:  # a byte that is not UTF-8

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from registry.characters import is_printable
+
 _CHARACTERS: Final = 36
 _HYPHENS_MAX: Final = 4
 _HYPHENS_AT: Final = (8, 13, 18, 23)
@@ -52,6 +54,6 @@ def _bytes(text: str) -> bytes:
 def _hex_error(digits: bytes) -> str | None:
     for byte in digits:
         if byte not in _HEX_DIGITS:
-            rendered = f" '{chr(byte)}'" if chr(byte).isprintable() else ""
+            rendered = f" '{chr(byte)}'" if is_printable(chr(byte)) else ""
             return f"encoding/hex: invalid byte: U+{byte:04X}{rendered}"
     return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.characters import fold
 from registry.values.acl import HIDDEN, TemplateVariables
 from registry.values.fields.bounds import Unsigned
 
@@ -33,7 +34,7 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     def without_secrets(self) -> AclAuthMethod:
         config = msgspec.json.decode(self.config)
         is_known = self.type in _BUILT_IN_TYPES
-        secret = (key for key in config if not is_known or key.lower() in _SECRET_KEYS)
+        secret = (key for key in config if not is_known or fold(key) in _SECRET_KEYS)
         hidden = {key: HIDDEN for key in secret if config[key]}
         text = msgspec.json.encode(config | hidden).decode() if hidden else self.config
         return msgspec.structs.replace(self, config=text)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import rules_error
+from registry.characters import is_printable
 from registry.features.acl.state.bootstrap import BOOTSTRAPPED
 from registry.features.acl.state.tokens import ordered_by_secret
 from registry.features.acl.state.validation import size_refusal
@@ -60,7 +61,7 @@ class SetLegacyToken(
             return Refused("Cannot use legacy endpoint to modify a non-legacy token")
         if self.kind not in ("client", "management"):
             return Refused("Invalid ACL Type")
-        if not self.secret.isprintable() or find_token(tx, self.secret):
+        if not is_printable(self.secret) or find_token(tx, self.secret):
             return Refused("Invalid ACL ID: it must be printable, and not the accessor of a token")
         if error := rules_error(self.rules):
             return Refused(f"ACL rule compilation failed: {error}")
@@ -79,6 +80,8 @@ class DestroyLegacyToken(GlobalCommand[None], tag="acl-legacy-destroy", frozen=T
     """Delete the token with this secret, if it exists. It need not be a legacy token."""
 
     secret: str
+
+    is_deletion = True
 
     def is_global(self, reader: Reader) -> bool:
         token = token_with_secret(reader, self.secret)

@@ -21,6 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.characters import fold
 from registry.errors import PermissionDenied
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.tokens import LIFETIME_NS_MAX, LIFETIME_NS_MIN
@@ -70,12 +71,12 @@ _RULE_IDS: Final = Table("acl-binding-ids", _Owner)
 
 
 def find_method(reader: Reader, name: str) -> AclAuthMethod | None:
-    return _METHODS.get(reader, name.lower())
+    return _METHODS.get(reader, fold(name))
 
 
 def find_rule(reader: Reader, rule_id: str) -> BindingRule | None:
-    owner = _RULE_IDS.get(reader, rule_id.lower())
-    return None if owner is None else _RULES.get(reader, owner.method, rule_id.lower())
+    owner = _RULE_IDS.get(reader, fold(rule_id))
+    return None if owner is None else _RULES.get(reader, owner.method, fold(rule_id))
 
 
 def all_methods(reader: Reader) -> Iterator[AclAuthMethod]:
@@ -83,7 +84,7 @@ def all_methods(reader: Reader) -> Iterator[AclAuthMethod]:
 
 
 def rules_of(reader: Reader, method: str) -> Iterator[BindingRule]:
-    return _RULES.scan(reader, method.lower())
+    return _RULES.scan(reader, fold(method))
 
 
 def all_rules(reader: Reader) -> Iterator[BindingRule]:
@@ -93,13 +94,13 @@ def all_rules(reader: Reader) -> Iterator[BindingRule]:
 
 def store_rule(tx: Transaction, rule: BindingRule) -> None:
     note_change(tx, _rule_name(rule), find_rule(tx, rule.id), rule)
-    _RULES.put(tx, rule, rule.auth_method.lower(), rule.id)
-    _RULE_IDS.put(tx, _Owner(rule.auth_method.lower()), rule.id)
+    _RULES.put(tx, rule, fold(rule.auth_method), rule.id)
+    _RULE_IDS.put(tx, _Owner(fold(rule.auth_method)), rule.id)
     _mark_rule_changed(tx, rule)
 
 
 def _remove_rule(tx: Transaction, rule: BindingRule) -> None:
-    _RULES.delete(tx, rule.auth_method.lower(), rule.id)
+    _RULES.delete(tx, fold(rule.auth_method), rule.id)
     _RULE_IDS.delete(tx, rule.id)
     _mark_rule_changed(tx, rule)
     note_change(tx, _rule_name(rule), rule, None)
@@ -111,7 +112,7 @@ def _rule_name(rule: BindingRule) -> str:
 
 def _topic(kind: str, name: str = "") -> Topic:
     """Return the topic that wakes readers of one named object, or of all objects of this kind."""
-    return (_INDEX, kind, name.lower())
+    return (_INDEX, kind, fold(name))
 
 
 def _mark_rule_changed(tx: Transaction, rule: BindingRule) -> None:
@@ -141,7 +142,7 @@ class SetAuthMethod(AclCommand[AclAuthMethod], tag="acl-method-set", frozen=True
             known = find_method(tx, method.name)
             method = tx.with_indexes(method, known)
             note_change(tx, f"auth method {method.name}", known, method)
-            _METHODS.put(tx, method, method.name.lower())
+            _METHODS.put(tx, method, fold(method.name))
             tx.mark_changed(_INDEX, _topic("method", method.name), _topic("method"))
         return method
 
@@ -169,12 +170,14 @@ class DeleteAuthMethod(AclCommand[None], tag="acl-method-delete", frozen=True, k
     #: Set by the leader of a secondary datacenter, because only the primary deletes global tokens.
     only_local: bool = False
 
+    is_deletion = True
+
     def apply(self, tx: Transaction) -> None:
         while _remove_group(tx, self.name, self.only_local):
             pass
         if known := find_method(tx, self.name):
             note_change(tx, f"auth method {known.name}", known, None)
-            _METHODS.delete(tx, self.name.lower())
+            _METHODS.delete(tx, fold(self.name))
             tx.mark_changed(_INDEX, _topic("method", self.name), _topic("method"))
 
 
@@ -189,15 +192,17 @@ class ShrinkAuthMethod(
     name: str
     only_local: bool = False
 
+    is_deletion = True
+
     def apply(self, tx: Transaction) -> bool:
         return _remove_group(tx, self.name, self.only_local)
 
 
 def _remove_group(tx: Transaction, name: str, only_local: bool) -> bool:
-    rules = list(islice(_RULES.scan(tx, name.lower()), GROUP_MAX))
+    rules = list(islice(_RULES.scan(tx, fold(name)), GROUP_MAX))
     for rule in rules:
         _remove_rule(tx, rule)
-    prefix = login_key(name, local=True) if only_local else (name.lower(),)
+    prefix = login_key(name, local=True) if only_local else (fold(name),)
     tokens = list(islice(LOGINS.scan(tx, *prefix), GROUP_MAX))
     for pointer in tokens:
         remove_token(tx, pointer.id)
@@ -219,7 +224,7 @@ class SetBindingRule(AclCommand[BindingRule], tag="acl-binding-set", frozen=True
             known = find_rule(reader, self.rule.id)
             if known is None:
                 return Refused(f"cannot find binding rule {self.rule.id}")
-            if name.lower() not in ("", known.auth_method.lower()):
+            if fold(name) not in ("", fold(known.auth_method)):
                 return Refused("the AuthMethod field of an Binding Rule is immutable")
             name = known.auth_method
         if not name:
@@ -231,7 +236,7 @@ class SetBindingRule(AclCommand[BindingRule], tag="acl-binding-set", frozen=True
         method = self.owner(tx)
         if isinstance(method, Refused):
             return method
-        rule = replace(self.rule, id=self.rule.id.lower() or self.new_id, auth_method=method.name)
+        rule = replace(self.rule, id=fold(self.rule.id) or self.new_id, auth_method=method.name)
         rule = tx.with_indexes(rule, find_rule(tx, rule.id))
         store_rule(tx, rule)
         return rule
@@ -241,6 +246,8 @@ class DeleteBindingRule(AclCommand[None], tag="acl-binding-delete", frozen=True,
     """Delete a binding rule, if it exists."""
 
     id: str
+
+    is_deletion = True
 
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("binding rule", self.id):
@@ -385,7 +392,7 @@ class ListBindingRules(
     uses_subject_index = True
 
     def rows(self, reader: Reader) -> Generator[BindingRule, None, int]:
-        yield from _RULES.scan(reader, *filter(None, [self.auth_method.lower()]))
+        yield from _RULES.scan(reader, *filter(None, [fold(self.auth_method)]))
         return max_index(reader, _INDEX)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -400,8 +407,8 @@ PREPARATION: Final = NeededStep(
 
 @Invariants
 def invariants(reader: Reader) -> None:
-    methods = assert_keyed(reader, _METHODS, lambda each: (each.name.lower(),))
-    rules = assert_keyed(reader, _RULES, lambda each: (each.auth_method.lower(), each.id))
+    methods = assert_keyed(reader, _METHODS, lambda each: (fold(each.name),))
+    rules = assert_keyed(reader, _RULES, lambda each: (fold(each.auth_method), each.id))
     assert_index(reader, _RULE_IDS, (((rule_id,), _Owner(method)) for method, rule_id in rules))
     for method, rule_id in rules:
         assert (method,) in methods, f"a binding rule has its auth method: {rule_id}"

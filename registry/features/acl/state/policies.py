@@ -9,6 +9,7 @@ from typing import Final, Self
 from msgspec.structs import replace
 
 from registry.acl.rules import rules_error
+from registry.characters import fold
 from registry.features.acl.state.validation import (
     identities_error,
     links_error,
@@ -57,7 +58,7 @@ class SetPolicy(GlobalCommand[Policy], tag="acl-policy-set", frozen=True, kw_onl
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
     def apply(self, tx: Transaction) -> Policy | Refused:
-        policy = replace(self.policy, id=self.policy.id.lower() or self.new_id)
+        policy = replace(self.policy, id=fold(self.policy.id) or self.new_id)
         error = (
             naming_error(tx, POLICIES, policy, is_new=not self.policy.id)
             or _builtin_error(tx, policy)
@@ -82,6 +83,7 @@ class DeletePolicy(GlobalCommand[None], tag="acl-policy-delete", frozen=True, kw
 
     rpc_name = "ACL.PolicyDelete"
     timer = "acl.policy.delete"
+    is_deletion = True
 
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("policy", self.id):
@@ -136,7 +138,7 @@ class SetRole(GlobalCommand[AclRole], tag="acl-role-set", frozen=True, kw_only=T
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
     def apply(self, tx: Transaction) -> AclRole | Refused:
-        role = replace(self.role, id=self.role.id.lower() or self.new_id)
+        role = replace(self.role, id=fold(self.role.id) or self.new_id)
         error = (
             naming_error(tx, ROLES, role, is_new=not self.role.id)
             or links_error(tx, POLICIES, role.policies, of_role=True)
@@ -155,6 +157,7 @@ class DeleteRole(GlobalCommand[None], tag="acl-role-delete", frozen=True, kw_onl
 
     rpc_name = "ACL.RoleDelete"
     timer = "acl.role.delete"
+    is_deletion = True
 
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("role", self.id):
@@ -197,7 +200,7 @@ class ListRoles(
     def rows(self, reader: Reader) -> Generator[AclRole, None, int]:
         for stored in ROLES.scan(reader):
             role = _with_current_links(reader, stored)
-            if self.policy.lower() in ("", *(link.id for link in role.policies)):
+            if fold(self.policy) in ("", *(link.id for link in role.policies)):
                 yield role
         return max_index(reader, RULES_INDEX)
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.acl.templates import SERVICE_TEMPLATE
+from registry.characters import fold
 from registry.errors import Rejected
 from registry.features.acl.state.validation import (
     identities_error,
@@ -121,7 +122,7 @@ def ids_error(reader: Reader, token: Token) -> str | None:
             return f"Invalid Token: {field} is already in use"
         if value.startswith(RESERVED_PREFIX):
             return f'Invalid Token: UUIDs with the prefix "{RESERVED_PREFIX}" are reserved'
-    if token.accessor_id.lower() == token.secret_id.lower():
+    if fold(token.accessor_id) == fold(token.secret_id):
         return "Invalid Token: SecretID must differ from AccessorID, which appears in logs"
     return None
 
@@ -220,7 +221,7 @@ class DeleteToken(AclCommand[None], tag="acl-token-delete", frozen=True, kw_only
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         super().authorize(permissions, reader)
-        if self.accessor.lower() == permissions.accessor.lower():
+        if fold(self.accessor) == fold(permissions.accessor):
             raise Rejected("Deletion of the request's authorization token is not permitted")
 
     def is_global(self, reader: Reader) -> bool:
@@ -374,9 +375,9 @@ class ListTokens(
         for stored in TOKENS.scan(reader):
             token = with_current_links(reader, stored)
             if (
-                self.policy.lower() in ("", *(link.id for link in token.policies))
-                and self.role.lower() in ("", *(link.id for link in token.roles))
-                and self.auth_method.lower() in ("", token.auth_method.lower())
+                fold(self.policy) in ("", *(link.id for link in token.policies))
+                and fold(self.role) in ("", *(link.id for link in token.roles))
+                and fold(self.auth_method) in ("", fold(token.auth_method))
                 and self.service in ("", *_service_names(token))
                 and not token.is_expired(self.at_ms)
             ):

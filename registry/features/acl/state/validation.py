@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import astuple, replace
 
 from registry.acl.templates import is_identity_name, template_error
+from registry.characters import fold, upper
 from registry.state.acl.tables import NamedTable, canonical_bytes
 from registry.state.base import Refused
 from registry.storage.store import Reader
@@ -55,13 +56,13 @@ def naming_error(
 ) -> str | None:
     """The error in the name or the id of a policy or role, or None."""
     noun = table.noun
-    title = table.noun.title()
+    title = upper(noun[0]) + noun[1:]
     if not record.name:
         return f"Invalid {title}: no Name is set"
     if isinstance(record, Policy) and "/" in record.name:
         if not is_policy_name(record.name):
             return f"Invalid Policy: invalid Name. {_POLICY_CHARACTERS}"
-        if record.name.lower().startswith("builtin/") and record.id != READ_ONLY_POLICY_ID:
+        if fold(record.name).startswith("builtin/") and record.id != READ_ONLY_POLICY_ID:
             return "Invalid Policy: invalid Name. Names cannot be prefixed with 'builtin/'"
     elif (
         not re.fullmatch(r"[A-Za-z0-9_-]+", record.name)

@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from registry.characters import is_printable
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.values import Dialect, FileFormat
 from registry.words import Words
@@ -64,7 +65,7 @@ class Place(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def is_valid_path(path: str) -> bool:
-    return path.isprintable() and len(path.encode()) <= PATH_BYTES_MAX and not _UNSAFE.search(path)
+    return is_printable(path) and len(path.encode()) <= PATH_BYTES_MAX and not _UNSAFE.search(path)
 
 
 def validate_path(path: str) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from registry.characters import literal
 from registry.errors import InvalidInput
 from registry.values.text.durations import MILLISECOND, parse_duration
 
@@ -48,7 +49,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         for step in self.steps[:-1]:
             if not _STEP.fullmatch(step):
                 raise InvalidInput(
-                    f"{step[:64]!r} is not a valid step: use a number, a share such as 25%, "
+                    f"{literal(step[:64])} is not a valid step: use a number, a share such as 25%, "
                     "tag:NAME, zone:NAME or id:NAME, and all only at the end"
                 )
         if self.steps[-1:] not in ((), ("all",)):

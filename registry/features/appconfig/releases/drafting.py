@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.api_objects.rollouts import State
+from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.files.content import MANIFEST, Content, is_name, validate_name
 from registry.features.appconfig.files.tree import ANY, Tree
@@ -347,7 +348,7 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
 
 
 def validate_repository(name: str) -> None:
-    if not (0 < len(name) <= REPOSITORY_CHARACTERS_MAX and name.isprintable()):
+    if not (0 < len(name) <= REPOSITORY_CHARACTERS_MAX and is_printable(name)):
         limit = REPOSITORY_CHARACTERS_MAX
         raise InvalidInput(f"the name of a repository has 1 to {limit} printable characters")
 
@@ -468,7 +469,7 @@ def _validate_assignment(each: Assignment) -> None:
     validate_name(each.application)
     if each.profile:
         validate_name(each.profile)
-    if not (each.name and each.name.isprintable()):
+    if not (each.name and is_printable(each.name)):
         raise InvalidInput("an override needs a name, without control characters")
     if each.is_secret and not each.value:
         raise InvalidInput(f"the secret {each.name} is empty")

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.characters import SPACES
 from registry.features.appconfig.rollouts.fleet import own_health
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
 from registry.features.appconfig.rollouts.storage import (
@@ -163,4 +164,6 @@ def _problem(checks: list[Check] | None) -> str:
     text = f"{title} was {check.status}: {check.output}".rstrip(": \n")
     if len(text) <= _PROBLEM_MAX:
         return text
-    return f"{text[: _PROBLEM_MAX - 1].rsplit(maxsplit=1)[0]} …"
+    start = text[: _PROBLEM_MAX - 1].rstrip(SPACES)
+    whole_words = start[: max(0, *map(start.rfind, SPACES))].rstrip(SPACES)
+    return f"{whole_words or start.lstrip(SPACES)} …"

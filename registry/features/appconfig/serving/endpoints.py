@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from registry.acl.filtering import Filtered
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
+from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import (
@@ -178,7 +179,7 @@ def _form(request: ApiRequest) -> Form:
         style = Style(name, _FLAT.of(request), _ORIGINS.of(request))
         return _document_form(style, is_masked)
     file = _FILE.of(request)
-    if not (0 < len(file) <= NAMES_BYTES_MAX and file.isprintable()):
+    if not (0 < len(file) <= NAMES_BYTES_MAX and is_printable(file)):
         raise _BAD_FILE.error(NAMES_BYTES_MAX)
     return Form(is_masked=is_masked, file=file, respond=_file_response)
 

@@ -12,6 +12,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
+from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
@@ -61,7 +62,7 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
         selection = Selection.parse(app, strings("profiles", profiles), instance, node)
         if format not in _FORMATS:
             raise InvalidInput(f"unknown format: {format}; known formats: {', '.join(_FORMATS)}")
-        if len(file) > NAMES_BYTES_MAX or not file.isprintable():
+        if len(file) > NAMES_BYTES_MAX or not is_printable(file):
             raise InvalidInput(f"invalid file name: use up to {NAMES_BYTES_MAX} printable letters")
         form = Form(as_document, Style(format), masked, file)
         return Read(partial(self._fetch, selection, form))

@@ -27,6 +27,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.filtering import Filtered
+from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving import key_lines
 from registry.features.appconfig.serving.endpoints import INVALID_NAMES
@@ -112,7 +113,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     It needs the permissions of `/v1/appconfig/{app}`. A read that names an instance is its report.
     """
     path = request.argument
-    if not (parts := path.isprintable() and _SELECTION.fullmatch(path)):
+    if not (parts := is_printable(path) and _SELECTION.fullmatch(path)):
         return await _stored(request)
     app, profiles, instance, kind, rest = parts.groups()
     root = f"{PREFIX}{app}/{profiles}/{instance}/"

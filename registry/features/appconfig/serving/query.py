@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.characters import is_printable
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.files.content import DEFAULT, digest_of
@@ -73,7 +74,7 @@ class Selection(NamedTuple):
             raise InvalidInput("Missing application name")
         listed = ",".join(profiles)
         names = f"{app}{listed}{instance}{node}"
-        if not names.isprintable() or len(names.encode()) > NAMES_BYTES_MAX:
+        if not is_printable(names) or len(names.encode()) > NAMES_BYTES_MAX:
             raise InvalidInput(
                 f"invalid names: use up to {NAMES_BYTES_MAX} bytes of printable text"
             )

@@ -14,6 +14,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.characters import is_printable
 from registry.features.appconfig.store.objects import discard, get_revision
 from registry.features.appconfig.store.releases import touch_release
 from registry.features.appconfig.store.repositories import (
@@ -72,7 +73,7 @@ CURRENT: Final = Table("config-current", Current)
 
 def current_of(reader: Reader, app: str) -> Current:
     """Return an application's row, or derive one from its repository's last full release."""
-    if not app.isprintable():  # a name in a request need not be UTF-8
+    if not is_printable(app):  # a name in a request need not be UTF-8
         return Current(app=app)
     if (row := CURRENT.get(reader, app)) is not None:
         return row
