@@ -31,21 +31,31 @@ class NamedRows(NamedTuple):
     title_of: Callable[[Any], str]
 
 
-def unreachable(
-    reader: Reader, declared: Iterable[NamedRows], source: Literal["python", "table"] = "table"
-) -> Iterator[str]:
-    """Yield the title of each record that is not found if names are folded by `source`."""
-    for table, keys_of, title_of in declared:
-        for _, raw in rows_under(reader, table.prefix):
-            if characters.may_fold_differently(raw):
-                record = table.decode(raw)
-                with characters.using(source):
-                    keys = list(keys_of(record))
-                if any(reader.get(key) is None for key in keys):
-                    yield title_of(record)
+def unreachable(reader: Reader, declared: Iterable[NamedRows]) -> Iterator[str]:
+    """Yield the title of each record that the table's folding does not find."""
+    for rows, key, record in _unusual_records(reader, declared):
+        keys = _keys(rows, record, "table")
+        if key not in keys or any(reader.get(each) is None for each in keys):
+            yield rows.title_of(record)
 
 
 def has_keys_of_older_python(store: Store, declared: list[NamedRows]) -> bool:
     """Whether this Python misses some records, while the table finds all. Scans all `declared`."""
     with closing(store.snapshot()) as state:
-        return any(unreachable(state, declared, "python")) and not any(unreachable(state, declared))
+        found = _unusual_records(state, declared)
+        differ = any(_keys(rows, it, "python") != _keys(rows, it, "table") for rows, _, it in found)
+        return differ and not any(unreachable(state, declared))
+
+
+def _unusual_records(
+    reader: Reader, declared: Iterable[NamedRows]
+) -> Iterator[tuple[NamedRows, bytes, Any]]:
+    for rows in declared:
+        for key, raw in rows_under(reader, rows.table.prefix):
+            if characters.may_fold_differently(raw):
+                yield rows, rows.table.prefix + key, rows.table.decode(raw)
+
+
+def _keys(rows: NamedRows, record: object, source: Literal["python", "table"]) -> list[bytes]:
+    with characters.using(source):
+        return list(rows.keys_of(record))

@@ -172,9 +172,12 @@ def _index_rows(key: str, session: Session) -> list[bytes]:
     return [rows + key.encode() for rows in (_NODES + encode_parts(fold(session.node)), *of_checks)]
 
 
-NAMED_ROWS: Final = NamedRows(
-    SESSIONS, lambda it: _index_rows(_normalized_id(it.id), it), lambda it: f"session {it.id}"
-)
+def _keys_of(session: Session) -> list[bytes]:
+    key = _normalized_id(session.id)
+    return [SESSIONS.key(key), *_index_rows(key, session)]
+
+
+NAMED_ROWS: Final = NamedRows(SESSIONS, _keys_of, lambda it: f"session {it.id}")
 
 
 def _note_renewal(tx: Transaction, session: Session) -> None:

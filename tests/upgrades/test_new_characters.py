@@ -93,11 +93,13 @@ async def test_new_characters_are_refused_until_the_finish(old: Guarded) -> None
         assert answer.status_code == 409
         assert re.search("U\\+(31350|A7CB) .* `registry operator finish-upgrade", answer.text)
     assert await old.status("PUT acl/create", body={"ID": HAN}) == 409
-    assert await old.ok(f"GET catalog/node/{CAPITAL}") is None
+    read = f"GET health/service/{CAPITAL}?cached"
+    assert [await old.ok(read) for _ in range(3)] == [[]] * 3
     await old.ok(FINISH)
-    for line, body in (*requests, ("PUT catalog/register", node(CAPITAL))):
+    for line, body in requests:
         await old.ok(line, body=body)
-    assert (await old.ok(f"GET catalog/node/{CAPITAL}"))["Node"]["Node"] == CAPITAL
+    await old.register("n", CAPITAL)
+    await old.until(read.removeprefix("GET "))
 
 
 async def test_values_outputs_and_older_characters_are_never_refused(old: Guarded) -> None:
@@ -125,10 +127,11 @@ def test_no_deletion_is_refused() -> None:
 @pytest.mark.parametrize("name", [HAN, CAPITAL])
 async def test_a_node_from_python_3_11_works_during_the_upgrade(old: Guarded, name: str) -> None:
     store_node(old, name, key=name)
+    store_node(old, SMALL, key=SMALL)
     await old.ok("PUT catalog/register", body=node(name, Check={"Name": "c", "Output": "down"}))
     assert (await old.ok(f"GET health/node/{name}"))[0]["Output"] == "down"
     await old.ok("PUT catalog/deregister", body={"Node": name})
-    assert await nodes(old) == set()
+    assert await nodes(old) == {SMALL}
 
 
 async def test_the_finish_waits_until_unreachable_rows_are_deleted(

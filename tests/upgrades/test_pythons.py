@@ -28,7 +28,7 @@ from registry.server.writing.new_characters import has_new_characters, is_leader
 from registry.state.acl.rechecked import CheckedPermissions, Rechecked
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.catalog.records import NODES
+from registry.state.catalog.records import CHECKS, NODES
 from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine, decode_command, encode_command
 from registry.state.names import TABLE_LEVEL, unreachable
@@ -149,11 +149,12 @@ def test_a_node_from_an_older_python_can_be_deregistered(level: int, elsewhere: 
     service = Service(id=CAPITAL, name=CAPITAL)
     checks = (Check(check_id=CAPITAL, service_id=CAPITAL),)
     node = Register(node=CAPITAL, address="10.0.0.1", service=service, checks=checks)
-    log = [*map(encode_command, (RaiseLevel(to=level), node))]
+    log = [*map(encode_command, (RaiseLevel(to=level), node, replace(node, node=SMALL)))]
     states = replay(log, [])[1], elsewhere(log, [])[1]
     older = next(rows for rows in states if NODES.key(CAPITAL) in dict(rows))
     after = assert_same_digests([encode_command(Deregister(node=CAPITAL))], elsewhere, older)
-    assert not [key for key, _ in after if key.startswith(b"scatalog.")]
+    places = [key for key, _ in after if key.startswith((NODES.prefix, CHECKS.prefix))]
+    assert places == [CHECKS.key(SMALL, CAPITAL), NODES.key(SMALL)]
 
 
 @pytest.mark.slow

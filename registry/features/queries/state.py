@@ -511,6 +511,6 @@ def invariants(reader: Reader) -> None:
 
 NAMED_ROWS = NamedRows(
     QUERIES,
-    lambda it: [NAMES.key(fold(it.name))] if it.name else [],
+    lambda it: [QUERIES.key(fold(it.id)), *([NAMES.key(fold(it.name))] if it.name else [])],
     lambda it: f"prepared query {quote(it.name)}",
 )
