@@ -150,8 +150,8 @@ def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bo
     """Whether `tags` contains every wanted tag, ignoring case. True if `wanted` is None."""
     if wanted is None:
         return True
-    have = {tag.lower() for tag in tags or ()}
-    return all(tag.lower() in have for tag in wanted)
+    have = {fold(tag) for tag in tags or ()}
+    return all(fold(tag) in have for tag in wanted)
 
 
 def may_read_name(permissions: Permissions, reader: Reader, name: str) -> bool:
