@@ -648,7 +648,7 @@ async def test_a_damaged_snapshot_is_rejected(client: httpx.AsyncClient) -> None
     with tarfile.open(fileobj=io.BytesIO(saved), mode="r:gz") as tar:
         parts = {entry.name: tar.extractfile(entry) for entry in tar}
         content = {name: part.read() for name, part in parts.items() if part}
-    content["state.bin"] = content["state.bin"][:-1] + b"?"
+    content["state.bin"] = content["state.bin"][:-1] + bytes([content["state.bin"][-1] ^ 1])
     spelt = {name.replace(".", "_"): body for name, body in content.items()}
     answer = await client.put("/v1/snapshot", content=_archive(**spelt))
     assert answer.status_code == 500
