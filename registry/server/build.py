@@ -65,6 +65,7 @@ from registry.server.expiry import SessionExpiry
 from registry.server.extensions import Extender, ServerExtension, ServerParts
 from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
+from registry.server.lock_delays import LockDelays
 from registry.server.migration import Migrations
 from registry.server.peers.forwarding import Forwarding
 from registry.server.peers.members import Members
@@ -211,6 +212,7 @@ def build_server(
         essential=(
             partial(sessions.run, cluster.reconciler.grace_s),
             housekeeping.release_locks,
+            LockDelays(machine, state.propose).run,
             cluster.liveness.run,
             cluster.reconciler.run,
             *access.leader_tasks,

@@ -72,13 +72,15 @@ RETRY_SECONDS = 1.0
 
 @dataclass(eq=False)
 class SessionTimers:
-    """The deadlines of all sessions with a TTL, on the loop's monotonic clock."""
+    """A deadline for each session, on the loop's monotonic clock: of its TTL, or its lock delay."""
 
     destroy: Callable[[str], Awaitable[object]]
     clock: Callable[[], float]
     count_locks: Callable[[str], int]
     #: Waits until clients can reach this server. Before that, a missing renewal proves nothing.
     until_reachable: Callable[[], Awaitable[object]]
+    #: What `destroy` does, for the log.
+    action: str = "expire sessions"
 
     def __post_init__(self) -> None:
         self._deadlines: dict[str, float] = {}
@@ -154,8 +156,7 @@ class SessionTimers:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(self._end(session_id)) for session_id in session_ids]
         if errors := [error for task in tasks if (error := task.result())]:
-            text = "could not expire sessions: count=%d error=%s"
-            logger.warning(text, len(errors), errors[0])
+            logger.warning("could not %s: count=%d error=%s", self.action, len(errors), errors[0])
 
     async def _end(self, session_id: str) -> RegistryError | None:
         if session_id in self._deadlines:
@@ -186,8 +187,9 @@ class SessionExpiry:
             lambda session_id: len(held_keys(machine.reader, session_id, RELEASED_MAX)),
             consensus.may_judge.wait,
         )
-        #: The sessions whose expiry was proposed, and has no outcome yet.
-        self._expiring: set[str] = set()
+        #: The sessions whose expiry has no outcome yet: once while it is being proposed, which may
+        #: wait, and once while it is in the log. They are at most one group.
+        self._expiring: list[str] = []
         self._time_renewal = recorder.timer(SessionRenew.timer).add
         proposer.subscribe((SessionCreate, SessionRenew, SessionDestroy), self.observe)
         machine.topics.listen(self._forget_ended)
@@ -235,8 +237,8 @@ class SessionExpiry:
             # would refuse such an expiry by its timestamp, but not if the wall clock has jumped.
             self._restart_timer(find_session(self._machine.reader, command.id))
         elif isinstance(command, SessionDestroy) and command.reason == "ttl":
-            self._expiring.add(command.id)
-            applied.add_done_callback(lambda _: self._expiring.discard(command.id))
+            self._expiring.append(command.id)
+            applied.add_done_callback(lambda _: self._expiring.remove(command.id))
         applied.add_done_callback(lambda _: self._update_timers(command, applied))
 
     def _update_timers(self, command: Command, applied: asyncio.Future[Any]) -> None:
@@ -258,8 +260,12 @@ class SessionExpiry:
                 self.timers.forget(session_id)
 
     async def _expire(self, session_id: str) -> object:
-        with timed(self._recorder, "session_ttl.invalidate"):
-            return await self._proposer.propose(SessionDestroy(id=session_id, reason="ttl"))
+        self._expiring.append(session_id)
+        try:
+            with timed(self._recorder, "session_ttl.invalidate"):
+                return await self._proposer.propose(SessionDestroy(id=session_id, reason="ttl"))
+        finally:
+            self._expiring.remove(session_id)
 
     def _restart_timer(self, session: Session | Refused | None) -> None:
         if isinstance(session, Session) and session.ttl_ns:

@@ -11,7 +11,9 @@ minutes:
     kv            key                 -> KvEntry
     kv-tombstones key or tree prefix  -> Tombstone   read by listings of this key or a prefix of it
     kv-trees      tree prefix         -> Tombstone   read by listings below this prefix
-    kv-delays     key                 -> u64         the key cannot be locked before this time (ms)
+    kv-delays     key                 -> u64         below level 4: no lock before this date (ms)
+    kv-timers     session             -> u64         the length (ms) of a lock delay that still runs
+    kv-delayed    key                 -> session     no lock while that session is in `kv-timers`
     kv-expiry     u64 ms, kind, key   -> nothing     tombstones and delays by the time they expire
     kv-locks      session, key        -> nothing     the keys that a session holds
     kv-releases   session             -> LockRelease ended sessions whose keys are being released
@@ -19,6 +21,10 @@ minutes:
 Deleting a tree leaves one tombstone at its prefix, as in Consul, not one per key. In Consul a
 listing of a longer prefix does not see that tombstone. Its index can then fall, and a blocked
 client waits until its timeout. `kv-trees` prevents this.
+
+From feature level 4, a lock delay has no date. The leader times it (`registry.server.lock_delays`),
+and `KvEndDelay` ends it for all keys of the session at once. Their rows in `kv-delayed` then mean
+nothing, and are removed with the tombstones.
 """
 
 from __future__ import annotations
@@ -37,7 +43,7 @@ from registry.state.acl.declarations import (
 from registry.state.base import Command, Kept, Query, ReadResult, T_co, Transaction, max_index
 from registry.state.indexes import last_indexes
 from registry.state.invariants import Invariants, assert_keys
-from registry.state.level import state_level
+from registry.state.level import LEVEL_TOPIC, state_level
 from registry.state.tables import (
     PlainRows,
     any_row,
@@ -57,6 +63,15 @@ TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
 
 #: The feature level from which a check-and-set accepts the raised index of a read (`is_current`).
 _FLOOR_CAS_LEVEL: Final = 3
+
+#: The feature level from which the leader times lock delays.
+TIMED_DELAYS_LEVEL: Final = 4
+
+#: Used in place of a session's id, for all delays that got a date below `TIMED_DELAYS_LEVEL`.
+DATED_DELAYS: Final = ""
+
+#: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
+LOCK_DELAY_MAX_MS: Final = 60 * 1000
 
 #: The most rows that one `KvReap` removes, so that other commands do not wait long.
 REAP_MAX: Final = 1024
@@ -80,6 +95,8 @@ ENTRIES = STATE + encode_parts("kv")
 _TOMBSTONES = STATE + encode_parts("kv-tombstones")
 _TREES = STATE + encode_parts("kv-trees")
 _DELAYS = STATE + encode_parts("kv-delays")
+_TIMERS = STATE + encode_parts("kv-timers")
+_DELAYED = STATE + encode_parts("kv-delayed")
 _EXPIRY = STATE + encode_parts("kv-expiry")
 _LOCKS = STATE + encode_parts("kv-locks")
 _LOCKS_STOP = prefix_stop(_LOCKS) or b""
@@ -94,9 +111,13 @@ RELEASES_TOPIC: Final = table_topic("kv-releases")
 #: Touched when tombstones are removed, which can lower the index of any listing.
 REAPED_TOPIC: Final = table_topic("kv-tombstones")
 
+#: Touched when a lock delay starts, together with `(*_DELAYS_TOPIC, session)`.
+_DELAYS_TOPIC: Final[Topic] = ("lock-delay",)
+
 _TOMBSTONE_DUE = b"t"
 _TREE_DUE = b"p"
 _DELAY_DUE = b"d"
+_DELAYED_DUE = b"k"
 
 
 class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -121,7 +142,7 @@ class LockRelease(msgspec.Struct, frozen=True, array_like=True):
     """How to release the keys of a session that has ended."""
 
     deletes: bool  # delete the keys; otherwise they stay without a holder
-    delayed_until_ms: int  # end of the lock delay; 0 = no delay
+    delayed_until_ms: int  # end of the lock delay; 0 = no delay, or one that the leader times
 
 
 KvPair = tuple[bytes, KvEntry]
@@ -143,7 +164,7 @@ def _read_entry(key: bytes, value: bytes) -> int:
 
 
 def _read_due(key: bytes, value: bytes) -> int:
-    if key[8:9] not in (_TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE):
+    if key[8:9] not in (_TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE, _DELAYED_DUE):
         raise ValueError("neither a tombstone nor a lock delay")
     return 0
 
@@ -154,12 +175,26 @@ def _read_release(key: bytes, value: bytes) -> int:
     return 0
 
 
+def _read_timer(key: bytes, value: bytes) -> int:
+    u64_row(key, value)
+    if not key.decode() or decode_u64(value) > LOCK_DELAY_MAX_MS:
+        raise ValueError("not a session's lock delay")
+    return 0
+
+
+def _read_delayed(key: bytes, value: bytes) -> int:
+    value.decode()
+    return 0
+
+
 PLAIN_ROWS: Final = PlainRows(
     {
         ENTRIES: _read_entry,
         _TOMBSTONES: _read_tombstone,
         _TREES: _read_tombstone,
         _DELAYS: u64_row,
+        _TIMERS: _read_timer,
+        _DELAYED: _read_delayed,
         _EXPIRY: _read_due,
         _LOCKS: any_row,
         _RELEASES: _read_release,
@@ -351,7 +386,7 @@ def _remove_range(tx: Transaction, prefix: bytes) -> None:
         tx.delete(_LOCKS + session + SEPARATOR + key)
         _touch_locks(tx, session.decode())
         if (release := _pending_release(tx, session)) is not None:
-            _start_lock_delay(tx, key, release)
+            _delay_key(tx, key, session, release)
     tx.mark_changed(_INDEX, kv_tree_topic(prefix))
 
 
@@ -432,8 +467,8 @@ def held_keys(reader: Reader, session: str, limit: int | None = None) -> list[by
     return [key for key, _ in rows_under(reader, _lock_row(session, b""), limit=limit)]
 
 
-def release_keys(tx: Transaction, session: str, release: LockRelease) -> None:
-    """Release the keys of a session that has just ended.
+def release_keys(tx: Transaction, session: str, *, deletes: bool, delay_ms: int) -> None:
+    """Release or delete the keys of a session that has just ended, and start their lock delay.
 
     If there are many, `KvRelease` releases them in pieces. Until then the entries still show the
     session, and `entry_to_change` releases an entry before a command changes it. So no command sees
@@ -441,27 +476,50 @@ def release_keys(tx: Transaction, session: str, release: LockRelease) -> None:
     """
     room = RELEASED_MAX - tx.released
     keys = held_keys(tx, session, room + 1)
+    holder = session.lower().encode()
+    until_ms = _start_delay(tx, holder, delay_ms) if keys and delay_ms > 0 else 0
+    release = LockRelease(deletes, until_ms)
     if len(keys) > room:
-        tx.put(_RELEASES + session.lower().encode(), _encode(release))
+        tx.put(_RELEASES + holder, _encode(release))
         tx.decoded.pop(_RELEASES, None)  # see `has_ended_locks`
         tx.touch(RELEASES_TOPIC)
         return
     tx.released += len(keys)
     for key in keys:
-        _release(tx, key, get_entry(tx, key), release)
+        _release(tx, key, get_entry(tx, key), holder, release)
 
 
-def _release(tx: Transaction, key: bytes, entry: KvEntry | None, release: LockRelease) -> None:
+def _start_delay(tx: Transaction, session: bytes, delay_ms: int) -> int:
+    """Start a session's lock delay. Returns the date of its end, or 0 if the leader times it."""
+    delay_ms = min(delay_ms, LOCK_DELAY_MAX_MS)
+    if state_level(tx) < TIMED_DELAYS_LEVEL:
+        return tx.now_ms + delay_ms
+    tx.put(_TIMERS + session, encode_u64(delay_ms))
+    tx.touch(_DELAYS_TOPIC, (*_DELAYS_TOPIC, session.decode()))
+    return 0
+
+
+def _release(
+    tx: Transaction, key: bytes, entry: KvEntry | None, session: bytes, release: LockRelease
+) -> None:
     if entry is not None and release.deletes:
         _delete_entry(tx, key, entry)
     elif entry is not None:
         put_entry(tx, key, entry, entry.value, entry.flags, entry.lock_index, session="")
-    _start_lock_delay(tx, key, release)
+    _delay_key(tx, key, session, release)
 
 
-def _start_lock_delay(tx: Transaction, key: bytes, release: LockRelease) -> None:
+def _delay_key(tx: Transaction, key: bytes, session: bytes, release: LockRelease) -> None:
+    """Let a released key share the rest of its session's lock delay."""
     if release.delayed_until_ms > tx.now_ms:
         delay_lock(tx, key, release.delayed_until_ms)
+    elif tx.get(_TIMERS + session) is not None:
+        tx.put(_DELAYED + key, session)
+        _reap_delayed_later(tx, key)
+
+
+def _reap_delayed_later(tx: Transaction, key: bytes) -> None:
+    tx.put(_EXPIRY + encode_u64(tx.now_ms + TOMBSTONE_TTL_MS) + _DELAYED_DUE + key, b"")
 
 
 def _pending_release(reader: Reader, session: bytes) -> LockRelease | None:
@@ -480,10 +538,11 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
     entry = decode_entry(raw)
     if not entry.session:
         return entry
-    release = _pending_release(tx, entry.session.lower().encode())
+    session = entry.session.lower().encode()
+    release = _pending_release(tx, session)
     if release is None:
         return entry
-    _release(tx, key, entry, release)
+    _release(tx, key, entry, session, release)
     return get_entry(tx, key)
 
 
@@ -508,15 +567,51 @@ def delay_lock(tx: Transaction, key: bytes, until_ms: int) -> None:
     """Prevent all sessions from locking the key before `until_ms`."""
     tx.put(_DELAYS + key, encode_u64(until_ms))
     tx.put(_EXPIRY + encode_u64(until_ms) + _DELAY_DUE + key, b"")
+    tx.touch(_DELAYS_TOPIC, (*_DELAYS_TOPIC, DATED_DELAYS))
 
 
 def delayed_keys(reader: Reader, now_ms: int) -> Iterator[bytes]:
-    return (key for key, raw in rows_under(reader, _DELAYS) if decode_u64(raw) > now_ms)
+    """Yield the keys that cannot be locked, because of a lock delay."""
+    yield from (key for key, raw in rows_under(reader, _DELAYS) if decode_u64(raw) > now_ms)
+    yield from (key for key, _ in rows_under(reader, _DELAYED) if _has_timed_delay(reader, key))
 
 
 def is_lock_delayed(reader: Reader, key: bytes, now_ms: int) -> bool:
+    return _has_dated_delay(reader, key, now_ms) or _has_timed_delay(reader, key)
+
+
+def _has_dated_delay(reader: Reader, key: bytes, now_ms: int) -> bool:
     raw = reader.get(_DELAYS + key)
     return raw is not None and decode_u64(raw) > now_ms
+
+
+def _has_timed_delay(reader: Reader, key: bytes) -> bool:
+    session = reader.get(_DELAYED + key)
+    return session is not None and reader.get(_TIMERS + session) is not None
+
+
+def running_delays(reader: Reader) -> dict[str, int]:
+    """The length in ms of each lock delay that the leader must end, by session."""
+    timed = {row.decode(): decode_u64(raw) for row, raw in rows_under(reader, _TIMERS)}
+    return timed | _dated_delays(reader)
+
+
+def started_delays(reader: Reader, topics: frozenset[Topic]) -> dict[str, int]:
+    """Like `running_delays`, but only those that the batch with these topics has started."""
+    if _DELAYS_TOPIC not in topics and LEVEL_TOPIC not in topics:
+        return {}
+    sessions = sorted(str(topic[1]) for topic in topics if topic[:-1] == _DELAYS_TOPIC)
+    rows = ((session, reader.get(_TIMERS + session.encode())) for session in sessions)
+    timed = {session: decode_u64(raw) for session, raw in rows if raw is not None}
+    has_dated = LEVEL_TOPIC in topics or DATED_DELAYS in sessions
+    return timed | _dated_delays(reader) if has_dated else timed
+
+
+def _dated_delays(reader: Reader) -> dict[str, int]:
+    """A date may come from a wrong clock, so the leader ends all dated delays after the longest
+    possible delay. It waits for the level from which sessions get no more dates."""
+    is_due = state_level(reader) >= TIMED_DELAYS_LEVEL and any(rows_under(reader, _DELAYS, limit=1))
+    return {DATED_DELAYS: LOCK_DELAY_MAX_MS} if is_due else {}
 
 
 # Commands
@@ -651,13 +746,28 @@ class KvRelease(Command[int], tag="kv-release", frozen=True, kw_only=True):
             session = row.decode("utf-8", "surrogateescape")
             keys = held_keys(tx, session, room)
             for key in keys:
-                _release(tx, key, get_entry(tx, key), _decode_release(raw))
+                _release(tx, key, get_entry(tx, key), row, _decode_release(raw))
                 tx.delete(_lock_row(session, key))  # a restored lock may lack its key
             room -= len(keys)
             if not room:
                 break
             tx.delete(_RELEASES + row)
         return RELEASED_MAX - room
+
+
+class KvEndDelay(Command[None], tag="kv-end-delay", frozen=True, kw_only=True):
+    """End the lock delay of an ended session, or with `DATED_DELAYS` all delays with a date."""
+
+    session: str
+
+    level = TIMED_DELAYS_LEVEL
+    authorize = servers_only
+
+    def apply(self, tx: Transaction) -> None:
+        if self.session == DATED_DELAYS:
+            tx.delete_range(_DELAYS, prefix_stop(_DELAYS) or b"")
+        else:
+            tx.delete(_TIMERS + self.session.encode())
 
 
 class KvReap(Command[int], tag="kv-reap", frozen=True, kw_only=True):
@@ -684,8 +794,14 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     kind = kind_and_key[:1]
     key = kind_and_key[1:]
     if kind == _DELAY_DUE:
-        if not is_lock_delayed(tx, key, now_ms):
+        if not _has_dated_delay(tx, key, now_ms):
             tx.delete(_DELAYS + key)
+        return
+    if kind == _DELAYED_DUE:
+        if _has_timed_delay(tx, key):
+            _reap_delayed_later(tx, key)
+        else:
+            tx.delete(_DELAYED + key)
         return
     table = _TREES if kind == _TREE_DUE else _TOMBSTONES
     raw = tx.get(table + key)
@@ -744,5 +860,7 @@ def invariants(reader: Reader) -> None:
     for table, kind in ((_TOMBSTONES, _TOMBSTONE_DUE), (_TREES, _TREE_DUE)):
         for key, raw in rows_under(reader, table):
             due.add(encode_u64(_decode_tombstone(raw).due_ms) + kind + key)
-    lasting = due - {row for row, _ in rows_under(reader, _EXPIRY)}
+    expiries = {row for row, _ in rows_under(reader, _EXPIRY)}
+    delayed = {_DELAYED_DUE + key for key, _ in rows_under(reader, _DELAYED)}
+    lasting = (due - expiries) | (delayed - {row[8:] for row in expiries})
     assert not lasting, f"each tombstone and lock delay expires: {min(lasting)!r}"

@@ -23,6 +23,7 @@ from registry.state.acl.declarations import needs, servers_only
 from registry.state.base import Command, Event, Transaction
 from registry.state.invariants import Invariants
 from registry.state.tables import PlainRows, index_row, rows_under, u64_row
+from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Unsigned
@@ -41,6 +42,9 @@ UNFINISHED_UPGRADE: Final = (
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
+
+#: Touched when the state reaches a level.
+LEVEL_TOPIC: Final[Topic] = ("level",)
 
 #: From this level on, the state also has the index at which it reached each level.
 _FIRST_INDEXED_LEVEL = 3
@@ -105,6 +109,7 @@ class RaiseLevel(Command[bool], tag="state-level", frozen=True, kw_only=True):
             tx.put(LEVEL_KEY, encode_u64(self.to))
         for level in range(max(before + 1, _FIRST_INDEXED_LEVEL), self.to + 1):
             tx.put(_reached_key(level), encode_u64(tx.index))
+            tx.touch(LEVEL_TOPIC)
         return True
 
 

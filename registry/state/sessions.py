@@ -2,8 +2,8 @@
 
 A session ends by a command, with its node, or with a failed check. When a session ends, its keys
 are released or deleted. They cannot be locked again during the lock delay, so that a former holder
-that does not know yet has time to stop. The delay is measured by the leader's clock, from the
-command that ended the session.
+that does not know yet has time to stop. The leader times the delay, from the command that ended the
+session (`registry.server.lock_delays`).
 
 The leader runs the TTL timers, and handles most renewals in memory (`registry.server.expiry`). A
 renewal that does go through the log stores its time, so that an expiry committed just after it is
@@ -49,10 +49,6 @@ from registry.values.session import DELETE, RELEASE, Behavior, ServiceCheck, Ses
 from registry.values.text.durations import MILLISECOND
 from registry.values.text.uuids import loose_uuid_error
 from registry.words import is_one_of
-
-#: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
-LOCK_DELAY_MAX_MS: Final = 60 * 1000
-
 
 _INDEX = "sessions"
 _NODES = STATE + encode_parts("session-nodes")
@@ -159,9 +155,8 @@ def end_session(tx: Transaction, session: Session) -> None:
     if session.ttl_ns:
         tx.delete(_RENEWALS + key.encode())
     _mark_changed(tx, key, session)
-    delay_ms = min(session.lock_delay_ns // MILLISECOND, LOCK_DELAY_MAX_MS)
-    until_ms = tx.now_ms + delay_ms if delay_ms > 0 else 0
-    kv.release_keys(tx, session.id, kv.LockRelease(session.behavior == DELETE, until_ms))
+    delay_ms = session.lock_delay_ns // MILLISECOND
+    kv.release_keys(tx, session.id, deletes=session.behavior == DELETE, delay_ms=delay_ms)
     tx.ended_sessions.append(session.id)
 
 

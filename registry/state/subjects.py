@@ -28,6 +28,8 @@ _WITHOUT_ROWS: Final = (
     "kv-tree",
     "authority",
     "feed",
+    "level",
+    "lock-delay",
     "names",
     "defined-check",
     "removed-node",

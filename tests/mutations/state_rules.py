@@ -4,6 +4,7 @@ from mutations.rule import Rule, Seed
 from registry.server.digests import verdicts
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
+from registry.server.lock_delays import LockDelays
 from registry.server.peers.forwarding import Forwarding
 from registry.server.reading.reads import Reads, is_fresh_enough
 from registry.state import kv, locks, sessions
@@ -152,8 +153,18 @@ STATE_RULES = {
     ),
     "lock-delay": Rule(
         "a lock is free as soon as its session ends",
-        [(sessions.end_session, "delay_ms > 0", "False")],
+        [(kv.release_keys, "delay_ms > 0", "False")],
         Seed(1, "--seconds 1"),
+    ),
+    "timed-delay": Rule(
+        "a lock delay ends before its time",
+        [(LockDelays._note_changes, "ms / 1000", "ms / 2000")],
+        Seed(0, "--seconds 30"),
+    ),
+    "inherited-delay": Rule(
+        "a new leader ends the running lock delays at once",
+        [(LockDelays._start_all, "ms / 1000", "0")],
+        Seed(0, "--seconds 60 --servers 3 --faults transfer wall_clock_jump"),
     ),
     "read-lease": Rule(
         "a leader without a lease answers reads, also from its response cache",

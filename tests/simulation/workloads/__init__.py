@@ -1,6 +1,7 @@
 """Clients of the API. Each one records its answers, and judges them at the end."""
 
 from simulation.workloads.base import Workload
+from simulation.workloads.delays import LockDelays
 from simulation.workloads.inserts import Inserts
 from simulation.workloads.registers import Registers
 from simulation.workloads.releases import Releases
@@ -19,6 +20,7 @@ WORKLOADS: list[type[Workload]] = [
     BlockingReads,
     StaleReads,
     SessionLives,
+    LockDelays,
     Views,
     Releases,
 ]

@@ -185,7 +185,7 @@ class SessionLives(Workload):
             await asyncio.sleep(2.5)
 
     async def _verify_lock_delay(self) -> None:
-        """The delay is measured on the leaders' wall clocks, so it needs a time without jumps."""
+        """Below feature level 4 the wall clock measures a delay, so this needs a calm time."""
         first = await self._create("60s")
         second = await self._create()
         term = self._term()

@@ -150,6 +150,7 @@ OWNERS: Final[dict[str, Callable[[Row], set[Owner]]]] = {
     "kv": lambda row: _key(row, row.rest),
     "kv-tombstones": lambda row: _key(row, row.rest),
     "kv-delays": lambda row: _key(row, row.rest),
+    "kv-delayed": lambda row: _key(row, row.rest),
     "kv-locks": lambda row: _key(row, row.parts[1].encode()),
     "kv-trees": lambda row: _key(row, row.rest),
     "versions-heads": lambda row: _key(row, row.rest),
@@ -183,6 +184,7 @@ OWNERS: Final[dict[str, Callable[[Row], set[Owner]]]] = {
 SHARED: Final = frozenset(
     (
         *("applied", "index", "lease-changes", "kv-expiry", "versions-queue", "versions-status"),
+        "kv-timers",
         *("availability", "availability.healthy", "availability.removals"),
         *("timeline", "timeline-folds", "timeline-lanes", "timeline-rates", "times", "times-last"),
         *("config-objects", "config-uses"),

@@ -51,10 +51,12 @@ from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity, TrustPrimary
 from registry.state.kv import (
+    DATED_DELAYS,
     KvCas,
     KvDelete,
     KvDeleteCas,
     KvDeleteTree,
+    KvEndDelay,
     KvReap,
     KvRelease,
     KvSet,
@@ -245,6 +247,9 @@ class RandomCommands:
 
     def release(self) -> Command:
         return KvRelease()
+
+    def end_delay(self) -> Command:
+        return KvEndDelay(session=self._one(DATED_DELAYS, self._session()))
 
     def raise_level(self) -> Command:
         return RaiseLevel(to=FEATURE_LEVEL)
@@ -465,6 +470,7 @@ _MAKERS: Final[dict[Callable[[RandomCommands], Command], int]] = {
     RandomCommands.delete_tree: 2,
     RandomCommands.reap: 1,
     RandomCommands.release: 2,
+    RandomCommands.end_delay: 1,
     RandomCommands.raise_level: 2,
     RandomCommands.finish_upgrade: 2,
     RandomCommands.record_event: 1,

@@ -11,8 +11,8 @@ def _names(text: str) -> frozenset[str]:
 
 #: The tables that the export reads. Each of their records is either written or reported.
 READ: Final = _names(
-    """index applied restored-indexes kv kv-delays kv-releases sessions operator coordinates
-    cluster catalog.nodes catalog.services catalog.checks catalog.definitions
+    """index applied restored-indexes kv kv-delays kv-delayed kv-timers kv-releases sessions
+    operator coordinates cluster catalog.nodes catalog.services catalog.checks catalog.definitions
     acl-policies acl-roles acl-tokens acl-methods acl-bindings config-entries queries"""
 )
 

@@ -134,7 +134,7 @@ def test_the_locks_of_an_ended_session_are_released(tx: Transaction, deletes: bo
     count = kv.RELEASED_MAX + 1
     for number in range(count):
         kv.add_entry(tx, b"%d" % number, kv.KvEntry(1, 1, 0, 1, "ended", b""))
-    kv.release_keys(tx, "ended", kv.LockRelease(deletes, 0))
+    kv.release_keys(tx, "ended", deletes=deletes, delay_ms=0)
     assert kv.is_release_due(tx)
     assert [each[b"Session"] for each in written(tx, 2)[0]] == ([] if deletes else [b""] * count)
 

@@ -97,6 +97,7 @@ def full() -> Replica:
     sessions = [
         replica.apply(SessionCreate(node="n", node_checks=("alive",), ttl="9s", ttl_ns=9 * 10**9)),
         replica.apply(SessionCreate(node="n", lock_delay_ns=15 * 10**9)),
+        replica.apply(SessionCreate(node="n", lock_delay_ns=15 * 10**9)),
     ]
     for session in sessions:
         assert replica.apply(KvLock(key=b"lock/" + session.id.encode(), session=session.id))
@@ -109,6 +110,7 @@ def full() -> Replica:
         StoreWrite(plugin="p", key="a", value=b"1"),
         KvSet(key=b"config/large", value=bytes(50_000)),
         KvDelete(key=b"config/large"),
+        SessionDestroy(id=sessions[2].id),  # its delay still gets a date
         RaiseLevel(to=FEATURE_LEVEL),
         TidyVersions(),
         SetVersioning(limits=Limits(bytes_max=40_000)),
@@ -209,7 +211,7 @@ _WRONG_ROWS = {
 }
 
 #: Tables whose rows may outlast their subject. There, it is a missing row that does harm.
-_MAY_BE_STALE = ("kv-expiry", "kv-releases")
+_MAY_BE_STALE = ("kv-expiry", "kv-releases", "kv-timers")
 
 
 @pytest.fixture(scope="module")
