@@ -252,6 +252,15 @@ class OwnSpaceCall(Call[str], frozen=True, array_like=True):
     state_bytes: int
 
 
+class ClockCall(Call[int], frozen=True, array_like=True):
+    """Asks a server for its wall clock, in ms since 1970 (`registry.server.clocks`)."""
+
+    method = "raft.clock"
+    level = 4
+    authorize = any_token
+    ignores_token = True
+
+
 class PingAgentsCall(Call[list[str]], frozen=True, array_like=True):
     """Makes a server ping agents, given by name and IP address. See `RpcServer.ping`."""
 

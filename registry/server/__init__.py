@@ -5,7 +5,8 @@ the leader. It turns commands into log entries (`writing`), and answers the read
 current (`reading`). The other servers forward such requests to it (`routing`).
 
 The leader also runs background tasks (`leader`): it adds and removes servers (`cluster`), ends
-expired sessions (`expiry`), and deletes old tombstones.
+expired sessions (`expiry`) and lock delays (`lock_delays`), and deletes old tombstones. It hands
+over if its wall clock is wrong (`clocks`).
 
 The server's own agent calls `Server`, and other agents reach it through `endpoint`. Start at
 `build`, which creates and connects all parts. `host` says what a server needs from its agent.

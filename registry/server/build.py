@@ -44,6 +44,7 @@ from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
 from registry.server.acl.unchecked import UncheckedCalls
 from registry.server.change_feed import ChangeFeed
+from registry.server.clocks import LeaderClock
 from registry.server.cluster.agent_pings import AgentPings
 from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
@@ -171,6 +172,7 @@ def build_server(
 
     handlers: CallHandlers = {
         **_own_handlers(core, access, cluster),
+        **core.clock.handlers(),
         **keys.handlers(),
         **space.handlers(),
         **comparer.handlers(),
@@ -201,7 +203,7 @@ def build_server(
     )
     rpc.serve(endpoint.handlers())
 
-    housekeeping = Housekeeping(machine, state.propose, core.levels)
+    housekeeping = Housekeeping(machine, state.propose, core.levels, core.clock)
     of_plugins = PluginLeaderTasks(state, host.plugins)
     leader = LeaderTasks(
         core.driver,
@@ -236,6 +238,7 @@ def build_server(
     core.driver.role_changes.subscribe(leader.role_changed)
     core.driver.role_changes.subscribe(of_plugins.role_changed)
     core.driver.role_changes.subscribe(core.role_changed)
+    core.driver.role_changes.subscribe(core.clock.role_changed)
     core.driver.engine_health.refusals.subscribe(core.refusal_changed)
 
     def use_plugins(plugins: ServerPlugins) -> None:
@@ -244,6 +247,7 @@ def build_server(
 
     background_tasks: Sequence[Task] = (
         leader.run,
+        core.clock.run,
         partial(core.cold.run, own_token),
         core.feed.run,
         core.datacenters.run,
@@ -265,6 +269,7 @@ def build_server(
         reads=reads,
         cache_validator=CacheValidator(machine, reads, access.authorizer, core.count_query),
         subscriptions=subscriptions,
+        clock=core.clock,
         proposer=core.proposer,
         write_router=write_router,
         read_router=read_router,
@@ -354,7 +359,8 @@ class _Core:
         self.members.changes.subscribe(network.member_changed)
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine, self.members, self.peers, facts)
-        self.proposer = Proposer(driver, machine, self.levels, recorder)
+        self.clock = LeaderClock(driver, self.peers)
+        self.proposer = Proposer(driver, machine, self.levels, self.clock, recorder)
         self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)
         self.datacenters = DatacenterClients(

@@ -29,6 +29,7 @@ from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.supervisor import OnFailure, supervise, task_name
 from registry.runtime.tasks import main_cause, task_group
 from registry.runtime.wall_clock import now_ms
+from registry.server.clocks import LeaderClock
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState, ServerPlugins, try_write
 from registry.server.writing.levels import FeatureLevels
@@ -210,13 +211,21 @@ class PluginLeaderTasks:
 class Housekeeping:
     """The leader's routine writes: the cluster id, the feature level, and KV cleanup."""
 
-    def __init__(self, machine: StateMachine, propose: WriteCommand, levels: FeatureLevels) -> None:
+    def __init__(
+        self,
+        machine: StateMachine,
+        propose: WriteCommand,
+        levels: FeatureLevels,
+        clock: LeaderClock,
+    ) -> None:
         self._machine = machine
         self._propose = propose
         self._levels = levels
+        self._clock = clock
 
     async def begin(self) -> None:
         """Give a new cluster its feature level, and the id that keeps other clusters out."""
+        await self._clock.now_ms()  # a leader with a wrong clock must start no task
         await self._establish_level()  # first, because a cluster with an id is no longer new
         if not cluster_identity(self._machine.reader).id:
             await self._propose(CreateIdentity())

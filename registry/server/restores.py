@@ -89,8 +89,6 @@ async def drop_abandoned(machine: StateMachine, propose: WriteCommand) -> None:
             progress = restore_progress(machine.reader)
             if progress is None:
                 await changed.event.wait()
-            elif (left_s := progress.at_ms / 1000 + ABANDONED_S - time.time()) > 0:
-                await is_set_within(changed.event, left_s)
-            else:
+            elif not await is_set_within(changed.event, ABANDONED_S):
                 await propose(DropRestore(digest=progress.digest))
                 logger.warning("dropped a restore that was not finished")

@@ -12,6 +12,7 @@ from typing import Any
 
 from registry.runtime.tasks import task_group
 from registry.server.acl.authorizer import Authorizer
+from registry.server.clocks import LeaderClock
 from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
@@ -58,6 +59,7 @@ class Server:
     reads: Reads
     cache_validator: CacheValidator
     subscriptions: Subscriptions
+    clock: LeaderClock
     proposer: Proposer
     write_router: WriteRouter
     read_router: ReadRouter

@@ -163,7 +163,7 @@ class Scenario:
 
     async def play(self, script: Fault) -> None:
         """Run a test's own steps in place of the random faults and load."""
-        await plain_start(self.cluster)
+        await (self._choose_start() if self._options.faults else plain_start)(self.cluster)
         await Recovery(self.cluster).verify()
         await script(self.cluster)
         await Invariants(self.cluster).verify()

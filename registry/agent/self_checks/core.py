@@ -48,6 +48,7 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
     """Return the core's self-checks."""
     return [
         agent_check(name="agents", run=partial(agents, server), where="leader"),
+        agent_check(name="clock", run=partial(wrong_clock, server)),
         agent_check(name="cluster", run=partial(separate_servers, server, pools)),
         agent_check(name="datacenters", run=partial(datacenters, server)),
         agent_check(name="disk", run=disk),
@@ -68,6 +69,18 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
         agent_check(name=TLS, run=partial(rejected_certificate, server)),
         agent_check(name="tokens", run=TokenCheck(server).run, where="leader"),
     ]
+
+
+async def wrong_clock(server: Server, caller: Caller) -> list[Finding]:
+    if (error := await server.clock.difference()) is None:
+        return []
+    finding = Finding(
+        severity="warning",
+        text=f"The clock of {caller.agent.node_name} is {error}.",
+        remedy="Compare `date -u` on the servers, and repair the time synchronization (NTP) where "
+        "it is wrong. Tokens and drains expire by the leader's clock.",
+    )
+    return [finding]
 
 
 async def datacenters(server: Server, caller: Caller) -> list[Finding]:

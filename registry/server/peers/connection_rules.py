@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from registry.calls.base import WITH_TOKEN, Call, LeaderCall, TokenEnvelope, decode
-from registry.calls.cluster import HealthCall, LeavingCall, PeersCall, RemoveCall
+from registry.calls.cluster import ClockCall, HealthCall, LeavingCall, PeersCall, RemoveCall
 from registry.calls.credentials import CertificateCall, KeysCall, ServerTokenCall
 from registry.calls.datacenters import RelayCall
 from registry.calls.log_engines import MovedCall, SealCall
@@ -26,7 +26,7 @@ def validate_caller(caller: Caller, call: Call[Any], rules: SecurityRules) -> No
             caller.validate_server()
         case SealCall() | MovedCall() | HealthCall() | ServerTokenCall():
             caller.validate_server()
-        case OwnFindingsCall():
+        case OwnFindingsCall() | ClockCall():
             caller.validate_server()
         case LeaderCall(hop=hop) if hop:
             caller.validate_server()

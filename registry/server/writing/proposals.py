@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 from registry.errors import NoLeader
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
+from registry.server.clocks import LeaderClock
 from registry.server.consensus import Consensus
 from registry.server.writing.large_nodes import is_large, propose_in_groups
 from registry.server.writing.levels import FeatureLevels
@@ -50,11 +51,17 @@ class Proposer:
     """Proposes the commands of one server."""
 
     def __init__(
-        self, consensus: Consensus, machine: StateMachine, levels: FeatureLevels, recorder: Recorder
+        self,
+        consensus: Consensus,
+        machine: StateMachine,
+        levels: FeatureLevels,
+        clock: LeaderClock,
+        recorder: Recorder,
     ) -> None:
         self._consensus = consensus
         self._machine = machine
         self._levels = levels
+        self._clock = clock
         self._has_oldest_level = False
         #: Clients may fill three quarters of the proposal queue. The rest is for the leader's own
         #: commands.
@@ -91,9 +98,9 @@ class Proposer:
             and is_large(command, self._machine.reader)
         ):
             # Raise the errors of size and range before any part is applied.
-            self._encode(command.stamped(time.time_ns() // 1_000_000), checked)
+            self._encode(command.stamped(await self._clock.now_ms()), checked)
             await propose_in_groups(command, self._machine, self.propose)
-        stamped = command.stamped(time.time_ns() // 1_000_000)
+        stamped = command.stamped(await self._clock.now_ms())
         data = self._encode(stamped, checked)
         weight = _weight(command)
         submit = partial(self._submit, stamped, data, weight)
@@ -132,7 +139,7 @@ class Proposer:
     async def _dry_run(self, command: Command[T]) -> T | Refused:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         await self.admit(command, needed_level(command))
-        command = command.stamped(time.time_ns() // 1_000_000)
+        command = command.stamped(await self._clock.now_ms())
         self._encode(command, None)  # only to raise the size and range errors of a real write
         machine = self._machine
         result = command.apply(Transaction(machine.reader, machine.index + 1, command.now_ms))

@@ -151,8 +151,12 @@ def substituted(scheduler: Scheduler) -> Iterator[None]:
             patch("registry.runtime.tasks._imported", {})
         )  # a first import takes a job
         stack.enter_context(patch("registry.state.level.FEATURE_LEVEL", PRETENDED_LEVEL))
-        for module in ("gossip.pool_settings", "roles.settings"):
-            stack.enter_context(patch(f"registry.agent.{module}.announced_level", _installed_level))
+        for module in (
+            "agent.gossip.pool_settings",
+            "agent.roles.settings",
+            "server.peers.network",
+        ):
+            stack.enter_context(patch(f"registry.{module}.announced_level", _installed_level))
         for owner, name, replacement in _replacements(scheduler):
             stack.enter_context(patch.object(owner, name, replacement))
         yield

@@ -163,12 +163,17 @@ async def test_a_renewal_enters_the_log_only_without_the_lease(has_lease: bool) 
         assert len(proposed) == (0 if has_lease else 2), "a malformed id never enters the log"
 
 
-async def test_a_renewal_waits_for_the_outcome_of_a_proposed_expiry() -> None:
+@pytest.mark.parametrize("has_clock_stepped", [False, True])
+async def test_a_renewal_waits_for_the_outcome_of_a_proposed_expiry(
+    has_clock_stepped: bool,
+) -> None:
+    """After a step of the clock, the expiry waits for its stamp, and is not yet in the log."""
     async with one_server() as server, asyncio.TaskGroup() as group:
         await until(lambda: status(server, "a") == "passing")
         created = SessionCreate(id=ME, node="a", ttl_ns=60 * 10**9, now_ms=1)
         session = await server.driver.submit(encode_command(created))
         server.driver.try_lease_read = lambda: True
+        server.clock._accepted_s += 60 * has_clock_stepped
         group.create_task(server.sessions.timers.destroy(session.id))
         renewal = group.create_task(server.write(SessionRenew(id=session.id.upper())))
         assert await renewal is None
