@@ -159,7 +159,7 @@ STATE_RULES = {
     "timed-delay": Rule(
         "a lock delay ends before its time",
         [(LockDelays._note_changes, "ms / 1000", "ms / 2000")],
-        Seed(0, "--seconds 30"),
+        Seed(1, "--seconds 30"),
     ),
     "inherited-delay": Rule(
         "a new leader ends the running lock delays at once",
