@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 from registry.errors import NoLeader, ServerTooOld
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
+from registry.server.clocks import LeaderClock
 from registry.server.consensus import Consensus
 from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.large_nodes import is_large, propose_in_groups
@@ -54,11 +55,17 @@ class Proposer:
     """Proposes the commands of one server."""
 
     def __init__(
-        self, consensus: Consensus, machine: StateMachine, levels: FeatureLevels, recorder: Recorder
+        self,
+        consensus: Consensus,
+        machine: StateMachine,
+        levels: FeatureLevels,
+        clock: LeaderClock,
+        recorder: Recorder,
     ) -> None:
         self._consensus = consensus
         self._machine = machine
         self._levels = levels
+        self._clock = clock
         self._has_oldest_level = False
         #: Clients may fill three quarters of the proposal queue. The rest is for the leader's own
         #: commands.
@@ -99,9 +106,9 @@ class Proposer:
             and is_large(command, self._machine.reader)
         ):
             # Raise the errors of size and range before any part is applied.
-            self._encode(command.stamped(time.time_ns() // 1_000_000), checked)
+            self._encode(command.stamped(await self._clock.now_ms()), checked)
             await propose_in_groups(command, self._machine, self.propose)
-        stamped = command.stamped(time.time_ns() // 1_000_000)
+        stamped = command.stamped(await self._clock.now_ms())
         data = self._encode(stamped, checked)
         weight = _weight(command)
         submit = partial(self._submit, stamped, data, weight)
@@ -154,7 +161,7 @@ class Proposer:
             if isinstance(settled := await self._settle(command, None), Refused):
                 return settled
             command = settled[0]
-        command = command.stamped(time.time_ns() // 1_000_000)
+        command = command.stamped(await self._clock.now_ms())
         self._encode(command, None)  # only to raise the size and range errors of a real write
         machine = self._machine
         result = command.apply(Transaction(machine.reader, machine.index + 1, command.now_ms))
