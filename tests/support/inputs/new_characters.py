@@ -32,6 +32,8 @@ from registry.state.cluster import PassFormerIndex
 from registry.state.data_loss import MarkCold, MarkWarm
 from registry.state.freeze import SetFreeze
 from registry.state.level import RaiseLevel
+from registry.state.locks import KvLock
+from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.values.acl import AclLink, AclRole, NodeIdentity, Policy, ServiceIdentity, Token
 from registry.values.catalog import ALIAS_KEYS, Check, CheckSpec, Locality, Service, ServicePort
 from support.agents.state import START_MS
@@ -115,6 +117,14 @@ def _of_the_catalog() -> list[Command]:
     ]
 
 
+def _of_locks() -> list[Command]:
+    return [
+        SessionCreate(id=_id(30), node="n9", node_checks=(), lock_delay_ns=10**9),
+        KvLock(key=b"held", session=_id(30)),
+        SessionDestroy(id=_id(30)),
+    ]
+
+
 def _of_rollouts() -> list[Command]:
     terms = Terms(steps=("id:s9", "all"), services=("web",))
     instance = Instance(app="web", node="n9", id="s9", service="web")
@@ -155,7 +165,8 @@ def examples(kinds: tuple[type[Command], ...]) -> list[Command]:
     source = RandomCommands(random.Random(1), START_MS)
     drawn = [source.draw(index) for index in range(1, 600)]
     plain = [it() for it in kinds if not any(f.required for f in msgspec.structs.fields(it))]
-    written = [*_of_access_control(), *_of_the_catalog(), *_of_rollouts(), *_of_the_cluster()]
+    groups = _of_access_control, _of_the_catalog, _of_locks, _of_rollouts, _of_the_cluster
+    written = [each for group in groups for each in group()]
     stamped = [replace(each, now_ms=START_MS) for each in (*written, *plain)]
     return [each for each in (*stamped, *drawn) if not isinstance(each, RaiseLevel)]
 
