@@ -32,8 +32,9 @@ from registry.http.api import (
 from registry.http.requests.filter import filter_errors
 from registry.http.requests.params import FILTER, NEAR, NO_PATH, NODE_META
 from registry.http.responses.errors import to_error
-from registry.http.responses.long_responses import set_list
-from registry.server.reading.filters import Predicate, compile_soon
+from registry.http.responses.long_responses import in_slices, in_turn, set_list
+from registry.runtime.background import Throttle, in_background
+from registry.server.reading.filters import CompiledFilter, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.pages import Pages
 
@@ -186,18 +187,21 @@ def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
 async def list_response(
     query: Query,
     show: Callable[[Row], T],
-    fits: Predicate | None,
+    fits: CompiledFilter | None,
     meta: ReadResult[list[Row] | Pages[Row] | Refused],
 ) -> ReadResponse[list[T]]:
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, index_headers(meta))
     response = read_response(query, meta, list[T]())
-    matches = None if fits is None else lambda shown: fits(msgspec.to_builtins(shown))
-    await set_list(response, meta.value, show, matches)
+    rows = meta.value
+    if fits is not None and fits.is_costly and isinstance(rows, list):
+        rows = await matching(fits, rows, show)
+        fits = None
+    await set_list(response, rows, show, None if fits is None else partial(matches, fits))
     return response
 
 
-async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | None:
+async def valid_filter(request: ApiRequest, kind: type | None) -> CompiledFilter | None:
     """Compile `?filter=` like `filter_of`, but add the index headers to its error.
 
     Call it before reading, so that a blocking read does not delay the error.
@@ -212,7 +216,7 @@ async def valid_filter(request: ApiRequest, kind: type | None) -> Predicate | No
 _FREE_FILTER_BYTES = 64 << 10
 
 
-async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:
+async def filter_of(request: ApiRequest, kind: type) -> CompiledFilter | None:
     """Compile `?filter=` for items of a type. Return None if there is no filter."""
     if not (expression := FILTER.of(request)):
         return None
@@ -223,11 +227,30 @@ async def filter_of(request: ApiRequest, kind: type) -> Predicate | None:
     return compiled
 
 
-def apply_filter(fits: Predicate | None, items: Iterable[T]) -> list[T]:
-    """Return the items that match the filter, or all items without a filter."""
-    if fits is None:
-        return list(items)
-    return [item for item in items if fits(msgspec.to_builtins(item))]
+def matches(fits: CompiledFilter | None, shown: object) -> bool:
+    """Whether an API object matches the filter, if there is one. For threads; see `matching`."""
+    return fits is None or fits(msgspec.to_builtins(shown))
+
+
+async def matching(
+    fits: CompiledFilter | None, rows: Iterable[T], show: Callable[[T], object] = lambda row: row
+) -> list[T]:
+    """Return the rows whose API objects match the filter, without blocking the event loop.
+
+    Raises `TooLarge` if a text is too long for a regular expression of the filter.
+    """
+    listed = list(rows)
+    if fits is None or not listed:
+        return listed
+
+    def in_thread(throttle: Throttle) -> list[T]:
+        paced = throttle.through(listed, items_per_look=1)
+        return [row for row in paced if matches(fits, show(row))]
+
+    async def on_loop(listed: list[T]) -> list[T]:
+        return [row async for some in in_slices(listed) for row in some if matches(fits, show(row))]
+
+    return await (in_background(in_thread) if fits.is_costly else in_turn(on_loop, listed))
 
 
 def node_meta(request: ApiRequest) -> dict[str, str]:

@@ -19,7 +19,7 @@ from registry.hooks import UserEvent, WatchData
 from registry.http.endpoints.agent_services import agent_service_object, content_hash
 from registry.http.endpoints.catalog import tags_by_name
 from registry.http.endpoints.kv import entry_json
-from registry.http.reads import apply_filter
+from registry.http.reads import matches
 from registry.http.schemas.catalog_objects import (
     CheckObject,
     InstanceObject,
@@ -136,7 +136,7 @@ async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> tuple[Any, 
 
     def select(throttle: Throttle) -> tuple[Any, Any]:
         pairs = ((item, show(item)) for item in throttle.through(items))
-        kept = [(item, shown) for item, shown in pairs if apply_filter(fits, [shown])]
+        kept = [(item, shown) for item, shown in pairs if matches(fits, shown)]
         return [item for item, _ in kept], [shown for _, shown in kept]
 
     return await in_background(select)

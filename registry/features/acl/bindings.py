@@ -127,9 +127,12 @@ def matching_rules(
     item = {word: claims.values, "list": claims.lists}
     # With `strict`, `matches` is false for a missing claim. Otherwise `value.mail matches "@corp$"`
     # would select logins that have no mail claim.
-    return tuple(
-        rule for rule in rules if compile_expression(rule.selector, kind, strict=True)(item)
-    )
+    try:
+        return tuple(
+            rule for rule in rules if compile_expression(rule.selector, kind, strict=True)(item)
+        )
+    except InvalidFilter as invalid:  # an earlier version, with other limits, has stored the rule
+        raise Rejected(f"invalid Binding Rule: Selector is invalid: {invalid}") from None
 
 
 def bound_token(

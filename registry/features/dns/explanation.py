@@ -14,7 +14,7 @@ from registry.features.dns import records
 from registry.features.dns.names import Lookup, LookupKind, domain_name, labels_of, parse, zone_of
 from registry.features.dns.resolver import selected
 from registry.features.dns.rules import Rules
-from registry.state.catalog.lookup import has_tags
+from registry.state.catalog.lookup import has_tags, wanted_tags
 from registry.values.catalog import CRITICAL, InstanceHealth, is_maintenance_id
 from registry.values.health import traffic
 from registry.values.steering import is_drain
@@ -87,7 +87,7 @@ class Judge:
         found = []
         if not traffic.is_healthy(instance, only_passing=self.rules.only_passing):
             found.append(_health_reason(instance))
-        if lookup.tag and not has_tags(instance.service.tags, (lookup.tag,)):
+        if lookup.tag and not has_tags(instance.service.tags, wanted_tags([lookup.tag])):
             found.append(f'it lacks the tag "{lookup.tag}"')
         if lookup.port and not records.port_named(instance, lookup.port):
             found.append(f'it has no port named "{lookup.port}"')

@@ -61,7 +61,7 @@ from registry.features.dns.records import ASKED, AnswerRecord, InstanceAddress, 
 from registry.features.dns.rules import Rules, ttl_seconds
 from registry.state.base import Query
 from registry.state.catalog.health import ServiceHealth
-from registry.state.catalog.lookup import has_tags
+from registry.state.catalog.lookup import has_tags, wanted_tags
 from registry.state.catalog.queries import (
     AddressOwners,
     FindAddress,
@@ -641,7 +641,8 @@ def _dotted(lookup: Lookup, *, is_optional: bool = False) -> Steps[list[str]]:
 
 def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth]:
     if lookup.tag:
-        found = [each for each in found if has_tags(each.service.tags, (lookup.tag,))]
+        tags = wanted_tags([lookup.tag])
+        found = [each for each in found if has_tags(each.service.tags, tags)]
     if lookup.port:
         found = [each for each in found if records.port_named(each, lookup.port)]
     return found

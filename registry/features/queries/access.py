@@ -29,13 +29,17 @@ def validate_query_write(
         validate_stored(permissions, "query", stored.name, "write")
 
 
+def validate_query_read(permissions: Permissions, stored: PreparedQuery) -> None:
+    if has_name(stored):
+        validate_stored(permissions, "query", stored.name, "read")
+
+
 def one_query(self: Any, permissions: Permissions, value: PreparedQuery) -> PreparedQuery:
     """Return a prepared query as the caller may see it, or raise `PermissionDenied`.
 
     The token stored in the query is hidden unless the caller has acl write.
     """
-    if has_name(value):
-        validate_stored(permissions, "query", value.name, "read")
+    validate_query_read(permissions, value)
     return value if permissions.would_allow("acl", "", "write") else without_token(value)
 
 

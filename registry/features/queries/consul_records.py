@@ -1,7 +1,8 @@
 """Converts the prepared queries of a Consul snapshot.
 
 A query is imported exactly, or refused. Dropping a condition would make it return other instances,
-possibly with the rights of its stored token.
+possibly with the rights of its stored token. A template above a limit is imported with a warning,
+because it returns only an error.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from registry.errors import TooLarge
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import QUERIES, CreateQuery, get_query
 from registry.features.queries.validation import query_error
@@ -38,7 +40,11 @@ def _query(importer: Importer, record: Any) -> None:
         dns = fields.inner("DNS")
         query = fields.build(PreparedQuery, id=query_id, name=name, dns_ttl=dns.take("TTL", str))
         dns.finish()
-        refuse_on(strict_uuid_error(query_id) or query_error(query))
+        refuse_on(strict_uuid_error(query_id))
+        try:
+            refuse_on(query_error(query))
+        except TooLarge as error:
+            importer.warn("prepared queries", _label(query_id, name), f"fails when used: {error}")
         refuse_on(get_query(importer.tx, query_id) and "another one has the same id")
         if isinstance(refused := CreateQuery(query=query).apply(importer.tx), Refused):
             refuse_on(refused)

@@ -96,10 +96,12 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.http.schemas.objects import derived_from
+from registry.runtime.pacing.step_queue import take_turn
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.fields.decoding import ObjectKind
 from registry.values.health.traffic import in_weighted_order
+from registry.values.sizes.limits import validate_sizes
 from registry.values.text.durations import MILLISECOND
 
 T = TypeVar("T")
@@ -151,6 +153,7 @@ _UNKNOWN = (
     ErrorResponse(500, "Cannot modify non-existent prepared query: '…'"),
     ErrorResponse(500, "Prepared Query lookup failed: …"),
 )
+_TOO_LARGE = ErrorResponse(413, "failed to render template: …")
 _UNRUNNABLE = rejections(
     "Missing Query ID",
     "prepared query templates can only be resolved up by name, not by ID",
@@ -260,6 +263,16 @@ async def _read_definition(request: ApiRequest) -> PreparedQuery:
     return PreparedQuery(dns_ttl=given.pop("dns", ""), **given)
 
 
+async def _definition_error(request: ApiRequest, query: PreparedQuery) -> str | None:
+    """Like `query_error`, but check the sizes and the token before a template is compiled."""
+    if query.template.type:
+        size = validate_sizes(query)
+        if request.caller.is_home:  # only another datacenter knows what the token may do there
+            validate_query_write(await request.caller.permissions(), query)
+        await take_turn(size, may_refuse=True)
+    return query_error(query)
+
+
 @routes.post("/v1/query", DATACENTER, _BODY, _HAS_ID, *_INVALID_DEFINITION)
 async def create(request: ApiRequest) -> CreatedObject:
     """Create a prepared query."""
@@ -267,7 +280,7 @@ async def create(request: ApiRequest) -> CreatedObject:
     validate_datacenter(request)
     if query.id:
         raise _HAS_ID.error()
-    if error := query_error(query):
+    if error := await _definition_error(request, query):
         # Report a denial before other errors.
         validate_query_write(await request.caller.permissions(), query)
         raise HttpError(500, error)
@@ -282,7 +295,7 @@ async def list_queries(request: ApiRequest) -> ReadResponse[list[QueryObject]]:
     return await respond(request, ListQueries(), JsonList(query_object))
 
 
-_BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE)
+_BY_NAME: Parts = (_NAME, *READ, _LIMIT, _NOT_FOUND, *_UNRUNNABLE, _TOO_LARGE)
 _EXECUTION: Parts = (
     *_BY_NAME,
     _EXECUTE,
@@ -323,7 +336,7 @@ async def update(request: ApiRequest) -> None:
     has_body = headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
     query = await _read_definition(request) if has_body else PreparedQuery()
     query = msgspec.structs.replace(query, id=_ID.of(request))
-    if error := query_error(query):
+    if error := await _definition_error(request, query):
         # Report an unknown id before errors in the definition.
         found = await ask(request, GetQuery(id=query.id), request.options)
         accepted(modifiable(query.id, found.value))

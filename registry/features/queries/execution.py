@@ -28,6 +28,7 @@ from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, r
 from registry.state.acl.declarations import any_token
 from registry.state.base import ReadOptions, ReadResult, Refused, T_co
 from registry.state.catalog.queries import FindAddress
+from registry.values.sizes.limits import shortened
 from registry.words import ReadMode
 
 if TYPE_CHECKING:  # client agents do not load the server
@@ -170,15 +171,11 @@ async def _alternatives(caller: Caller, failover: Failover, query_name: str) -> 
     callers = (caller.in_datacenter(name) for name in names if name != caller.datacenter)
     others = {each.datacenter: each for each in callers if each.has_path}
     chosen = dict(islice(others.items(), failover.nearest_n))
-    for name in map(str.lower, failover.named_datacenters()):
-        if name in others:
-            chosen.setdefault(name, others[name])
-        else:
-            logger.warning(
-                "prepared query: unknown failover datacenter: query=%s datacenter=%s",
-                query_name,
-                name,
-            )
+    named = list(map(str.lower, failover.named_datacenters()))
+    chosen |= {name: others[name] for name in named if name in others}
+    if unknown := ",".join(name for name in named if name not in others):
+        text = "prepared query: unknown failover datacenter: query=%s datacenter=%s"
+        logger.warning(text, query_name, shortened(unknown))
     return chosen
 
 

@@ -14,14 +14,16 @@ from __future__ import annotations
 
 import re
 import uuid
-from functools import partial
+from collections.abc import Callable
 
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.errors import TooLarge
 from registry.features.queries.access import (
     listed_queries,
     one_query,
+    validate_query_read,
     validate_query_write,
     without_token,
 )
@@ -45,7 +47,7 @@ from registry.state.base import (
 )
 from registry.state.catalog import coordinates
 from registry.state.catalog.health import InstanceSelection, health_where
-from registry.state.catalog.lookup import has_meta, instance_topics
+from registry.state.catalog.lookup import has_meta, has_tags, instance_topics, wanted_tags
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import WARM_TOPIC, fold
 from registry.state.invariants import Invariants, assert_index, assert_keyed
@@ -274,8 +276,11 @@ class ExplainQuery(
     name: str
     segment: str = ""
 
-    authorize = any_token
     visible = one_query
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        if isinstance(stored := _stored_for(reader, self.name), PreparedQuery):
+            validate_query_read(permissions, stored)  # before a template is rendered
 
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
         return 0, resolve(reader, self.name, self.segment)
@@ -310,10 +315,11 @@ class Execution(InstanceSelection, frozen=True):
 
 
 def _execution(query: PreparedQuery, found: list[InstanceHealth]) -> Execution:
-    usable = [each for each in found if _is_usable(each, query.service)]
+    is_usable = _health_test(query.service)
+    usable = list(filter(is_usable, found))
     unusable: tuple[Locality, ...] = ()
     if traffic.zone_percent(usable) is not None:
-        others = (each for each in found if not _is_usable(each, query.service))
+        others = (each for each in found if not is_usable(each))
         unusable = tuple(traffic.locality_of(each.node, each.service) for each in others)
     return Execution(query, usable, unusable=unusable)
 
@@ -355,7 +361,7 @@ class ExecuteQuery(
 
     def captured_token(self, reader: Reader) -> str:
         """The token in the definition, which replaces the token of the caller, or ""."""
-        query = resolve(reader, self.name, self.segment)
+        query = _stored_for(reader, self.name)
         return query.token if isinstance(query, PreparedQuery) else ""
 
     def run(self, reader: Reader) -> tuple[int, Execution | Refused | None]:
@@ -446,6 +452,19 @@ class HasQueriesBelow(Query[bool], tag="query-names-below", frozen=True, kw_only
 
 def resolve(reader: Reader, name_or_id: str, segment: str) -> PreparedQuery | Refused | None:
     """The query for this name or id, with its template rendered. None if there is no such query."""
+    query = _stored_for(reader, name_or_id)
+    if not isinstance(query, PreparedQuery) or not query.template.type:
+        return query
+    try:
+        return render_template(query, name_or_id, segment)
+    except TooLarge as error:
+        return Refused(f"failed to render template: {error}", "too-large")
+    except ValueError as error:
+        return Refused(f"failed to render template: {error}")
+
+
+def _stored_for(reader: Reader, name_or_id: str) -> PreparedQuery | Refused | None:
+    """The query or template that answers for this name or id, as it is stored."""
     if not name_or_id:
         return Refused("Missing Query ID")
     if _UUID.fullmatch(name_or_id) and (query := get_query(reader, name_or_id)) is not None:
@@ -454,13 +473,7 @@ def resolve(reader: Reader, name_or_id: str, segment: str) -> PreparedQuery | Re
         return query
     name = fold(name_or_id)
     pointer = NAMES.get(reader, name) or TEMPLATES.longest_prefix_of(reader, name)
-    query = None if pointer is None else get_query(reader, pointer.id)
-    if query is None or not query.template.type:
-        return query
-    try:
-        return render_template(query, name_or_id, segment)
-    except ValueError as error:
-        return Refused(f"failed to render template: {error}")
+    return None if pointer is None else get_query(reader, pointer.id)
 
 
 #: The `near` node is moved to the front only if it is among the first `_NEAR_MAX` sorted instances.
@@ -486,34 +499,36 @@ def run_query(
     wanted = query.service
     connect = connect or query.service.connect
     found = health_where(
-        permissions, reader, wanted.service, partial(_fits, wanted), connect=connect
+        permissions, reader, wanted.service, _service_test(wanted), connect=connect
     )
     return _execution(query, [it for it in found if has_meta(it.node.meta, wanted.node_meta or {})])
 
 
-def _fits(wanted: ServiceQuery, service: Service) -> bool:
-    has_tags = _tags_match(service.tags, wanted.tags)
-    return has_tags and has_meta(service.meta, wanted.service_meta or {})
+def _service_test(wanted: ServiceQuery) -> Callable[[Service], bool]:
+    """Return the test of an instance's tags and metadata. Its time depends only on the instance."""
+    tags = wanted.tags or ()
+    needed = wanted_tags(tag for tag in tags if not tag.startswith("!"))
+    excluded = wanted_tags(tag[1:] for tag in tags if tag.startswith("!"))
+    meta = wanted.service_meta or {}
+    return lambda service: has_tags(service.tags, needed, excluded) and has_meta(service.meta, meta)
 
 
-def _is_usable(each: InstanceHealth, wanted: ServiceQuery) -> bool:
+def _health_test(wanted: ServiceQuery) -> Callable[[InstanceHealth], bool]:
+    """Return the test of an instance's checks. Its time depends only on the instance."""
     # Fail open only without a failover. A query with a failover prefers healthy instances
     # elsewhere.
-    if each.fails_open and not (wanted.failover.nearest_n or wanted.failover.named_datacenters()):
-        return True
-    ignored = wanted.ignore_check_ids or ()
-    statuses = [check.status for check in each.checks if check.check_id not in ignored]
-    if wanted.only_passing:
-        return all(status == PASSING for status in statuses)
-    return CRITICAL not in statuses
+    may_fail_open = not (wanted.failover.nearest_n or wanted.failover.named_datacenters())
+    ignored = frozenset(wanted.ignore_check_ids or ())
 
+    def is_usable(each: InstanceHealth) -> bool:
+        if each.fails_open and may_fail_open:
+            return True
+        statuses = [check.status for check in each.checks if check.check_id not in ignored]
+        if wanted.only_passing:
+            return all(status == PASSING for status in statuses)
+        return CRITICAL not in statuses
 
-def _tags_match(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bool:
-    have = {fold(tag) for tag in tags or ()}
-    return all(
-        fold(tag[1:]) not in have if tag.startswith("!") else fold(tag) in have
-        for tag in wanted or ()
-    )
+    return is_usable
 
 
 @Invariants

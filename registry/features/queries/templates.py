@@ -10,6 +10,7 @@ import msgspec
 
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.state.regexp import compile_pattern
+from registry.values.sizes import limits
 from registry.values.text.api_names import api_name
 
 _VARIABLE = re.compile(r"\$\$\{|\$\{([^}]*)\}?")
@@ -20,6 +21,7 @@ _OTHER_CALL = re.compile(r"([a-zA-Z_][\w.]*)\(.*\)", re.DOTALL)
 def render_template(query: PreparedQuery, name: str, segment: str = "") -> PreparedQuery:
     """The query that a template defines for `name`.
 
+    Raises `TooLarge` before the regular expression or the inserted values exceed their limits.
     Raises `ValueError` with the position of an unknown variable.
     """
     groups: list[str] = []
@@ -48,8 +50,17 @@ def render_template(query: PreparedQuery, name: str, segment: str = "") -> Prepa
             f"{_position(found)}: {_unknown_error(inside)}"
         )
 
+    size = 0
+
+    def counted(found: re.Match[str], place: str) -> str:
+        nonlocal size
+        value = replaced(found, place)
+        size += len(found.group()) + len(value)  # a variable without a value takes time too
+        limits.TEMPLATE.validate(size)
+        return value
+
     def change(text: str, place: str) -> str:
-        return _VARIABLE.sub(lambda found: replaced(found, place), text)
+        return _VARIABLE.sub(lambda found: counted(found, place), text)
 
     service: ServiceQuery = _map_texts(query.service, change, "")
     if query.template.remove_empty_tags:

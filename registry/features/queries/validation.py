@@ -6,16 +6,17 @@ accept different patterns.
 
 from __future__ import annotations
 
+from registry.errors import TooLarge
 from registry.features.queries.access import HIDDEN_TOKEN
 from registry.features.queries.definitions import PREFIX_TEMPLATE, PreparedQuery
 from registry.features.queries.templates import render_template
-from registry.state.regexp import PatternError, compile_pattern
+from registry.state.regexp import PatternError
 from registry.values.catalog import metadata_error
 from registry.values.text.durations import parse_duration
 
 
 def query_error(query: PreparedQuery) -> str | None:
-    """The error in a definition, or None."""
+    """The error in a definition, or None. Raises `TooLarge` for a template above a limit."""
     if error := _service_error(query) or _dns_error(query.dns_ttl):
         return f"Invalid prepared query: {error}"
     if error := _template_error(query):
@@ -56,12 +57,11 @@ def _template_error(query: PreparedQuery) -> str | None:
     if template.type != PREFIX_TEMPLATE:
         return f"Bad Template.Type '{template.type}'"
     try:
-        if template.regexp:
-            compile_pattern(template.regexp)
+        render_template(query, query.name)
+    except TooLarge:
+        raise
     except PatternError as error:
         return f"Bad Regexp: error parsing regexp: {error}"
-    try:
-        render_template(query, query.name)
     except ValueError as error:
         return str(error)
     return None

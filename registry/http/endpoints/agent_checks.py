@@ -33,7 +33,7 @@ from registry.http.operations import (
     argument,
     one_of,
 )
-from registry.http.reads import apply_filter, filter_of
+from registry.http.reads import filter_of, matching
 from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.costly_writes import change_local
 from registry.http.requests.params import FILTER
@@ -90,7 +90,7 @@ async def checks(request: ApiRequest) -> ApiResponse:
     readable = filter(LocalPermissions(local, permissions).shows, found)
     objects = [_with_times(check, local.node_name) for check in readable]
     fits = await filter_of(request, AgentCheckObject)
-    response = json_response({shown.check_id: shown for shown in apply_filter(fits, objects)})
+    response = json_response({shown.check_id: shown for shown in await matching(fits, objects)})
     response.headers += filter_headers(request, permissions, "node", "service")
     return response
 

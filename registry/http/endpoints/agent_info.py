@@ -62,7 +62,7 @@ from registry.http.operations import (
     one_of,
     rejections,
 )
-from registry.http.reads import apply_filter, filter_of
+from registry.http.reads import filter_of, matching
 from registry.http.requests.bodies import json_body
 from registry.http.requests.params import FILTER
 from registry.http.schemas.body_readers import fields, read_body, text
@@ -247,7 +247,7 @@ async def members(request: ApiRequest) -> ApiResponse:
     # An empty list is sent as null, or as [] if ACLs hide all members. This choice ignores
     # `?filter=`, which could otherwise be used to learn about hidden members.
     response = json_response(
-        apply_filter(fits, rendered) or ([] if found and not rendered else None)
+        await matching(fits, rendered) or ([] if found and not rendered else None)
     )
     response.headers += filter_headers(request, permissions, "node")
     return response

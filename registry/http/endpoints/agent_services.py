@@ -46,7 +46,7 @@ from registry.http.operations import (
     argument,
     one_of,
 )
-from registry.http.reads import apply_filter, filter_of
+from registry.http.reads import filter_of, matching
 from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.costly_writes import change_local
 from registry.http.requests.params import BLOCKING, FILTER, WAIT
@@ -235,7 +235,7 @@ async def services(request: ApiRequest) -> ApiResponse:
     objects = [agent_service_object(found[key], request.caller.datacenter) for key in sorted(found)]
     objects = [shown for shown in objects if permissions.allows("service", shown.service, "read")]
     fits = await filter_of(request, NodeServiceObject)
-    response = json_response({shown.id: shown for shown in apply_filter(fits, objects)})
+    response = json_response({shown.id: shown for shown in await matching(fits, objects)})
     response.headers += filter_headers(request, permissions, "service")
     return response
 

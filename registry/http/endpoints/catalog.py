@@ -11,7 +11,8 @@ from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, jso
 from registry.http.operations import ErrorResponse, SuccessResponse, argument, rejections
 from registry.http.reads import (
     JsonList,
-    apply_filter,
+    matches,
+    matching,
     node_choice,
     node_meta,
     read_response,
@@ -57,7 +58,7 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.runtime.background import Throttle, in_background
-from registry.server.reading.filters import Predicate
+from registry.server.reading.filters import CompiledFilter
 from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
     ListInstances,
@@ -175,14 +176,14 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
 
 
 async def tags_by_name(
-    instances: Iterable[ServiceInstance], fits: Predicate | None
+    instances: Iterable[ServiceInstance], fits: CompiledFilter | None
 ) -> dict[str, list[str]]:
     """Return the names of the services, each with the tags of its instances that match."""
 
     def names(throttle: Throttle) -> dict[str, list[str]]:
         tags: dict[str, set[str]] = {}
         for instance in throttle.through(instances):
-            for rendered in apply_filter(fits, (service_node_object(instance),)):
+            if matches(fits, rendered := service_node_object(instance)):
                 tags.setdefault(rendered.service_name, set()).update(rendered.service_tags)
         return {name: sorted(tags[name]) for name in sorted(tags)}
 
@@ -225,7 +226,8 @@ async def node(request: ApiRequest) -> ReadResponse[NodeServicesObject | None]:
         found = meta.value
         if found is None:
             return read_response(query, meta, None)
-        by_id = {each.id: each for each in apply_filter(fits, map(service_object, found.services))}
+        rendered = await matching(fits, map(service_object, found.services))
+        by_id = {each.id: each for each in rendered}
         return read_response(query, meta, NodeServicesObject(node_object(found.node), by_id))
 
     return await respond(request, query, render)
@@ -244,7 +246,7 @@ async def node_services(request: ApiRequest) -> ReadResponse[NodeServiceListObje
         if found is None:
             return read_response(query, meta, NodeServiceListObject(None, None))
         show = partial(service_object, null_tags=NULL_TAGS.of(request))
-        rendered = apply_filter(fits, map(show, found.services))
+        rendered = await matching(fits, map(show, found.services))
         return read_response(query, meta, NodeServiceListObject(node_object(found.node), rendered))
 
     return await respond(request, query, render)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from msgspec import to_builtins
 from msgspec.structs import replace
 
 from registry.http import subjects
@@ -15,6 +14,7 @@ from registry.http.reads import (
     NEAR_AGENT,
     JsonList,
     list_response,
+    matching,
     node_choice,
     respond,
     valid_filter,
@@ -35,7 +35,7 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.lookup import has_tags
+from registry.state.catalog.lookup import has_tags, wanted_tags
 from registry.values.catalog import InstanceHealth, Locality, fold
 from registry.values.health.traffic import preferred
 from registry.values.sizes import limits
@@ -162,10 +162,10 @@ async def _preferred(
     query = replace(asked, tags=None, passing_only=False)
     client = _client_locality(request)
     fits = await valid_filter(request, InstanceObject)
+    tags = wanted_tags(asked.tags)
 
     def is_asked(row: InstanceHealth) -> bool:
-        is_tagged = has_tags(row.service.tags, asked.tags)
-        return is_tagged and (fits is None or fits(to_builtins(instance_object(row))))
+        return has_tags(row.service.tags, tags)
 
     async def choose(instances: list[InstanceHealth]) -> list[InstanceHealth]:
         by_service: dict[str, list[InstanceHealth]] = {}
@@ -182,7 +182,7 @@ async def _preferred(
     async def render(
         result: ReadResult[list[InstanceHealth]],
     ) -> ReadResponse[list[InstanceObject]]:
-        rows = await in_turn(choose, result.value)
+        rows = await in_turn(choose, await matching(fits, result.value, instance_object))
         return await list_response(query, instance_object, None, replace(result, value=rows))
 
     return await respond(request, query, render)

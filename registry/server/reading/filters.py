@@ -26,7 +26,14 @@ import msgspec
 
 from registry.runtime.pacing.admission import run_long
 from registry.runtime.pacing.step_queue import take_turn
-from registry.state.regexp import MEMORY_MAX, PatternError, compile_pattern
+from registry.state.regexp import (
+    MEMORY_MAX,
+    PatternError,
+    PatternTooLarge,
+    compile_pattern,
+    count_classes,
+    written_out_length,
+)
 from registry.values.proxy_settings import Setting
 from registry.values.sizes import limits
 from registry.values.sizes.bounded_dict import BoundedDict
@@ -184,6 +191,10 @@ async def prepare_parser() -> None:
 #: Expressions up to this length are parsed on the event loop, which takes a few milliseconds.
 _SHORT_LENGTH = 512
 
+#: A short filter is applied on the event loop if its regular expressions take at most this many
+#: steps for each byte. A usual expression takes some dozens.
+_CHEAP_STEPS = 128
+
 #: The measured memory of a compiled expression, for each of its characters.
 _CHARACTER_BYTES = 200
 
@@ -195,6 +206,8 @@ class CompiledFilter(partial[bool]):
     """A `Predicate` with an estimate of its memory, without RE2's caches for matching."""
 
     size_bytes = 0
+    #: Whether testing a few items may take too long for the event loop.
+    is_costly = False
 
 
 class _Compilation(msgspec.Struct):
@@ -202,13 +215,27 @@ class _Compilation(msgspec.Struct):
 
     strict: bool
     patterns: int = 0
+    classes: int = 0
+    length: int = 0  # with repetitions written out
     instructions: int = 0
+    steps_per_byte: int = 0
 
     def pattern_test(self, text: str) -> Predicate:
-        if limits.count_classes(text) > (most := limits.PATTERN_CLASSES.maximum):
-            raise FilterTooLarge(f"a regular expression has more than {most} Unicode classes")
-        pattern = compile_pattern(text)
+        """Compile one more pattern. The patterns of a filter share their limits."""
+        self.classes += count_classes(text)
+        if self.classes > (most := limits.PATTERN_CLASSES.maximum):
+            raise FilterTooLarge(f"its regular expressions have more than {most} Unicode classes")
+        self.length += written_out_length(text)
+        if self.length > LENGTH_MAX:
+            raise FilterTooLarge(
+                f"longer than {LENGTH_MAX} characters, where `a{{3}}` counts as `aaa`"
+            )
+        try:
+            pattern = compile_pattern(text)
+        except PatternTooLarge as error:
+            raise FilterTooLarge(str(error)) from None
         self.patterns += 1
+        self.steps_per_byte += pattern.steps_per_byte
         self.instructions += pattern.instructions
         if self.instructions > (most := limits.FILTER_PATTERNS.maximum):
             raise FilterTooLarge(f"its regular expressions have more than {most} instructions")
@@ -247,6 +274,8 @@ def compile_expression(
 
     An empty expression matches every item. With `strict`, `matches` is false for a key that a map
     lacks. `tree` is the expression, if it is parsed already. Raises `InvalidFilter`.
+
+    The function raises `TooLarge` if a text of the item is too long for a regular expression.
     """
     if not expression:
         return CompiledFilter(lambda item: True)
@@ -256,6 +285,7 @@ def compile_expression(
         test = CompiledFilter(_compile(tree, selectors_of(kind), DEPTH_MAX, work))
         text_bytes = _CHARACTER_BYTES * len(expression)
         test.size_bytes = text_bytes + _INSTRUCTION_BYTES * work.instructions
+        test.is_costly = len(expression) > _SHORT_LENGTH or work.steps_per_byte > _CHEAP_STEPS
         size_bytes = text_bytes + MEMORY_MAX * work.patterns
         _compiled.cache.put((expression, kind, strict), test, size_bytes)
     return test

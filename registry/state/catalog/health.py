@@ -33,6 +33,7 @@ from registry.state.catalog.lookup import (
     may_read_name,
     rows_by_node,
     rows_on_nodes,
+    wanted_tags,
 )
 from registry.state.catalog.permissions import (
     may_read_check,
@@ -226,11 +227,12 @@ class ServiceHealth(
     visible = rows_where(may_read_instance)
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
+        tags = wanted_tags(self.tags)
         health = health_where(
             permissions,
             reader,
             self.name,
-            lambda each: has_tags(each.tags, self.tags),
+            lambda each: has_tags(each.tags, tags),
             connect=self.connect,
         )
         return self._answer(permissions, reader, health)
@@ -266,7 +268,8 @@ class ServiceHealth(
         is_whole = next(offered) == len(readable)
         among = readable if is_whole else _each_health(reader, self.name, connect=False)
         marked = mark_failing_open(reader, readable, among)
-        tagged = [each for each in marked if has_tags(each.service.tags, self.tags)]
+        tags = wanted_tags(self.tags)
+        tagged = [each for each in marked if has_tags(each.service.tags, tags)]
         return self._answer(permissions, reader, tagged)
 
     def _answer(
@@ -312,14 +315,14 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
         """
         named = (instances_of(reader, name) for name in sorted(set(map(fold, self.names))))
         instances = chain.from_iterable(named) if self.names else INSTANCES.scan(reader)
-        yield from filter(self.fits, health_of(reader, instances, permissions))
+        tags = wanted_tags(self.tags)
+        for row in health_of(reader, instances, permissions):
+            if has_tags(row.service.tags, tags) and (not self.passing_only or is_passing(row)):
+                yield row
         shows_all = permissions.allows("service", "", READ_ALL) or all(
             may_read_name(permissions, reader, name) for name in self.names
         )
         return self.index(reader) if shows_all else max_index(reader, *CATALOG_TABLES)
-
-    def fits(self, row: InstanceHealth) -> bool:
-        return has_tags(row.service.tags, self.tags) and (not self.passing_only or is_passing(row))
 
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.tags is not None and not self.names and self.may_hide(permissions)

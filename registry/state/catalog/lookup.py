@@ -5,7 +5,7 @@ It also computes the index and the topics of such a read.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
@@ -146,12 +146,22 @@ def has_meta(meta: dict[str, str] | None, wanted: dict[str, str]) -> bool:
     return not wanted or all((meta or {}).get(key) == value for key, value in wanted.items())
 
 
-def has_tags(tags: tuple[str, ...] | None, wanted: tuple[str, ...] | None) -> bool:
-    """Whether `tags` contains every wanted tag, ignoring case. True if `wanted` is None."""
-    if wanted is None:
+def wanted_tags(tags: Iterable[str] | None) -> frozenset[str]:
+    """Return a request's tags for `has_tags`. Call it once for a request, not for each instance."""
+    return frozenset(fold(tag) for tag in tags or ())
+
+
+def has_tags(
+    tags: tuple[str, ...] | None, wanted: frozenset[str], unwanted: frozenset[str] = frozenset()
+) -> bool:
+    """Whether `tags` contains every wanted tag and no unwanted tag, ignoring case.
+
+    The time depends only on `tags`.
+    """
+    if not (wanted or unwanted):
         return True
     have = {fold(tag) for tag in tags or ()}
-    return all(fold(tag) in have for tag in wanted)
+    return wanted <= have and unwanted.isdisjoint(have)
 
 
 def may_read_name(permissions: Permissions, reader: Reader, name: str) -> bool:

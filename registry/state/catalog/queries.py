@@ -32,6 +32,7 @@ from registry.state.catalog.lookup import (
     instances_index,
     instances_with_nodes,
     rows_by_node,
+    wanted_tags,
 )
 from registry.state.catalog.permissions import (
     may_read_check,
@@ -232,10 +233,11 @@ class ServiceNodes(
         self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
     ) -> tuple[int, list[Any]]:
         """Filter and sort the service's instances, and return `(index, instances)`."""
+        tags = wanted_tags(self.tags)
         fitting = (
             each
             for each in rows
-            if has_tags(each.service.tags, self.tags) and has_meta(each.node.meta, self.node_meta)
+            if has_tags(each.service.tags, tags) and has_meta(each.node.meta, self.node_meta)
         )
         found = self.visible(permissions, fitting)
         coordinates.sort_by_distance(reader, self.near, found, lambda each: each.service.node)

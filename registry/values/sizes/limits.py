@@ -70,7 +70,10 @@ FILTER: Final = Limit("filter", 8192, "characters")
 EXPRESSION_NESTING: Final = Limit("nesting of a filter or of HCL", 64, "levels")
 PATTERN: Final = Limit("regular expression", 4096, "characters")
 PATTERN_CLASSES: Final = Limit("regular expression", 32, "Unicode classes")
+PATTERN_GROUPS: Final = Limit("regular expression", 64, "capturing groups")
+MATCH: Final = Limit("regular expression times its text", 5_000_000, "steps")
 FILTER_PATTERNS: Final = Limit("regular expressions of a filter", 50_000, "RE2 instructions")
+TEMPLATE: Final = Limit("variables of a template with their values", 64 << 10, "characters")
 RULES: Final = Limit("ACL rules", 128 << 10, "characters")
 
 # Output. Longer texts are shortened.
@@ -111,8 +114,6 @@ def validate_sizes(value: Any, where: str = "", levels: int = NESTING.maximum) -
                 getattr(value, "name_limit", NAME).validate(_bytes_of(part), field)
             elif field in _KEY_FIELDS:
                 KEY.validate(_bytes_of(part))
-            elif field == "regexp":
-                PATTERN_CLASSES.validate(count_classes(str(part)))
     elif isinstance(value, _COLLECTIONS):
         if not levels:
             raise NESTING.error(where)
@@ -129,11 +130,6 @@ def validate_copied_tags(tags: Collection[str] | None, check_count: int) -> None
     """Raise `TooLarge` if this many checks of a service with these tags exceed `COPIED_TAGS`."""
     if tags and check_count:
         COPIED_TAGS.validate(check_count * (len(tags) + sum(map(_bytes_of, tags))))
-
-
-def count_classes(pattern: str) -> int:
-    """Count a pattern's Unicode classes. RE2 expands them before it applies its size limit."""
-    return pattern.count(r"\p") + pattern.count(r"\P")
 
 
 def _bytes_of(text: str | bytes) -> int:

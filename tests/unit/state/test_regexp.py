@@ -8,7 +8,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from registry.state.regexp import LENGTH_MAX, Pattern, PatternError, compile_pattern
+from registry.errors import TooLarge
+from registry.state.regexp import (
+    LENGTH_MAX,
+    Pattern,
+    PatternError,
+    compile_pattern,
+    written_out_length,
+)
+from support.timing.work import work_meter
 
 TEXTS = ["", "abcbcd", "x-web-main", "aaab", "xxy", "hello HELLO", "foo bar", "a\nb\nc", "aab"]
 
@@ -128,3 +136,54 @@ def test_any_text_compiles_or_raises_pattern_error(pattern: str, text: str) -> N
         return
     groups = compiled.groups_in(text)
     assert compiled.found_in(text) is (groups is not None)
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        "a{0,1000}" * 20,
+        "(?:a{0,10}a{0,10}a{0,10}){100}",
+        "(a{0,10}a{0,10}a{0,10})(?i){100}",
+        r"(a{0,10}a{0,10}a{0,10})\Q\E{100}",
+        r"(\Q)\E[)]\)a{0,10}a{0,10}a{0,10}){100}",
+        "[A-[:alpha:]a{0,1000}a{0,1000}a{0,1000}]",
+        r"[\d-[:alpha:][]a{0,1000}a{0,1000}a{0,1000}]",
+        r"\pN" * 33,
+    ],
+)
+def test_a_costly_pattern_is_not_compiled(pattern: str) -> None:
+    with work_meter() as meter, meter.measure() as work, pytest.raises(TooLarge):
+        Pattern(pattern)
+    assert work.pattern_characters == 0
+
+
+PARTS = r"[ [^ ] - [:alpha:] \d \x41 \x{41} \101 \] \Q \E ( (?: ) (?i) | * A z {30} {0,30} z{900}"
+
+
+@settings(max_examples=500, deadline=None)
+@given(st.lists(st.sampled_from(PARTS.split()), max_size=10).map("".join))
+def test_no_syntax_hides_a_repetition(pattern: str) -> None:
+    try:
+        compiled = Pattern(pattern)
+    except PatternError:
+        return
+    assert compiled.instructions <= 20 * (1 + written_out_length(pattern))
+
+
+@pytest.mark.parametrize(
+    ("pattern", "length"),
+    [("(a*)" * 65, 0), ("(?P<a>a*)" * 400, 0), ("(a*)" * 64, 4000), ("(?:a?){500}b", 10_000)],
+    ids=["groups", "named-groups", "groups-times-text", "instructions-times-text"],
+)
+def test_a_costly_match_is_not_begun(pattern: str, length: int) -> None:
+    with work_meter() as meter, meter.measure() as work, pytest.raises(TooLarge):
+        Pattern(pattern).groups_in("a" * length)
+    assert work.match_steps == 0
+
+
+def test_ordinary_patterns_are_within_the_limits() -> None:
+    name = ".".join(["a" * 63, "b" * 63, "c" * 63, "d" * 61])  # the longest name in DNS
+    for label in (r"([a-z0-9-]{1,63})", r"(\pL+)", "(.{1,255}?)"):
+        assert Pattern(r"\.".join([label] * 4) + "$").groups_in(name) == [name, *name.split(".")]
+    assert Pattern("(?i).*(timeout|refused).*").found_in("a" * 65_000 + "Timeout")
+    assert Pattern("|".join(f"(^node-{at}$)" for at in range(300))).found_in("node-299")

@@ -15,7 +15,15 @@ from registry.http.api import (
 )
 from registry.http.endpoints.catalog import NODE_NAME
 from registry.http.operations import ErrorResponse
-from registry.http.reads import JsonList, apply_filter, ask, read_response, respond, valid_filter
+from registry.http.reads import (
+    JsonList,
+    ask,
+    matches,
+    matching,
+    read_response,
+    respond,
+    valid_filter,
+)
 from registry.http.requests.params import FILTER, READ
 from registry.http.schemas.catalog_objects import (
     InstanceObject,
@@ -65,8 +73,11 @@ async def services(request: ApiRequest) -> ApiResponse:
     query = AllHealth()
     fits = await valid_filter(request, InstanceObject)
     meta = await ask(request, query, takes_pages=True)
+    if isinstance(meta.value, list):  # only pages are summed up in a thread
+        meta = meta.with_value(await matching(fits, meta.value, instance_object))
+        fits = None
 
     def sum_up_matching(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
-        return sum_up(each for each in found if apply_filter(fits, (instance_object(each),)))
+        return sum_up(each for each in found if matches(fits, instance_object(each)))
 
     return read_response(query, meta, await encode_summaries(meta, sum_up_matching))

@@ -19,6 +19,12 @@ def test_a_missing_claim_matches_no_pattern() -> None:
     assert matching_rules([rule], Scope(), LoginClaims()) == ()
 
 
+def test_a_stored_selector_above_a_limit_refuses_the_login() -> None:
+    rule = BindingRule(selector='value.mail not matches "%s"' % ("a{0,1000}" * 3))
+    with pytest.raises(Rejected, match="Selector is invalid: Too large"):
+        matching_rules([rule], Scope(), LoginClaims(values={"mail": "a"}))
+
+
 @pytest.mark.parametrize("team", [None, "", "\N{KELVIN SIGN}", "a\n", 'a" {', "${value.team}"])
 def test_a_claim_cannot_give_another_name(team: str | None) -> None:
     rules = [BindingRule(bind_type="role", bind_name="admin${value.team}")]

@@ -17,6 +17,7 @@ from registry.cli.commands.snapshot import verify
 from registry.errors import Corrupt, StorageError
 from registry.features.acl.state.login import find_rule
 from registry.features.mesh.entries import ENTRIES
+from registry.features.queries.state import ExecuteQuery
 from registry.state import kv
 from registry.state.acl.grants import grant_of, permissions_of
 from registry.state.acl.tables import token_with_secret
@@ -298,6 +299,21 @@ def test_what_cannot_be_taken_is_refused_by_name(
     assert text in refusal
     assert SECRET not in refusal
     assert "\n" not in refusal
+
+
+@pytest.mark.parametrize(
+    ("regexp", "tag"),
+    [("(a*)" * 1000, ""), ("a{0,1000}" * 3, ""), ("", "${name.full}" * 8000)],
+    ids=["groups", "repetitions", "variables"],
+)
+def test_a_template_above_a_limit_is_imported_and_fails_when_used(
+    convert: Convert, regexp: str, tag: str
+) -> None:
+    template = {"Type": "name_prefix_match", "Regexp": regexp}
+    replica, report = convert([query({"Tags": [tag]}, Template=template)])
+    assert report.taken["prepared queries"] == 1
+    assert "fails when used: Too large" in str(report.warnings)
+    assert replica.ask(ExecuteQuery(name="qa")).kind == "too-large"
 
 
 def test_a_report_is_bounded(tmp_path: Path) -> None:
