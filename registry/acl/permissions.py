@@ -19,6 +19,7 @@ from typing import Final
 
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
 from registry.errors import Decision, Permission, PermissionDenied
+from registry.values.sizes.limits import shortened
 from registry.words import Access, DefaultPolicy, Resource
 
 __all__ = [
@@ -186,7 +187,8 @@ class Permissions:
         allowed, rule = self._decide(*permission)
         if rule is None:
             return Decision(permission, allowed, self.accessor, "", "")
-        return Decision(permission, allowed, self.accessor, rule.text, rule.policy)
+        text = rule._replace(name=shortened(rule.name)).text  # a request may ask for it many times
+        return Decision(permission, allowed, self.accessor, text, rule.policy)
 
     def _decide(
         self, resource: Resource, name: str | bytes, access: Access

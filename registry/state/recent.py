@@ -12,8 +12,9 @@ index is older than the table, the client must read everything again. The query 
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import chain, islice, takewhile
 from typing import Any, Final, Literal
 
@@ -96,6 +97,10 @@ class Followed(msgspec.Struct, frozen=True, array_like=True):
         return fold(self.name.decode("utf-8", "replace"))
 
 
+#: The changed keys or names of each part, or None if they are unknown.
+_Changes = dict[Followed, tuple[bytes, ...] | None]
+
+
 class _LastIndexes:
     """Maps each recently changed key or name to the index of its last change, oldest first."""
 
@@ -155,15 +160,24 @@ class RecentChanges:
         Return None if that is unknown: `index` is too old, or a key tree that overlaps `part` was
         deleted.
         """
+        if part.kind in ("key", "prefix"):
+            return self._keys_after(index, (part,), KEY_ROWS_MAX)[part]
         tables = [self._last[kind] for kind in TOPIC_KINDS[part.kind]]
         if any(index < last.since for last in tables):
             return None
-        if part.kind in ("key", "prefix"):
-            return self._keys_after(index, part)
         if part.name:
             has_changed = any(last.has_changed(part.folded, index) for last in tables)
             return (part.folded.encode(),) if has_changed else ()
         return tuple(dict.fromkeys(name.encode() for last in tables for name in last.after(index)))
+
+    def after_each(self, index: int, parts: Collection[Followed], keys_max: int) -> _Changes:
+        """Like `after` for each part, but read the changed keys only once.
+
+        A prefix with over `keys_max` changed keys gets None.
+        """
+        of_keys = {part for part in parts if part.kind in ("key", "prefix")}
+        others = {part: self.after(index, part) for part in set(parts) - of_keys}
+        return others | (self._keys_after(index, of_keys, keys_max) if of_keys else {})
 
     def names_after(self, index: int, kinds: tuple[Topic, ...], count_max: int) -> set[str] | None:
         """Return the names of the nodes, services or other items that changed after `index`.
@@ -193,15 +207,43 @@ class RecentChanges:
         tables = (self._last[kind] for kind in TOPIC_KINDS[part.kind])
         return any(True for last in tables for _ in islice(last.after(index), count, None))
 
-    def _keys_after(self, index: int, part: Followed) -> tuple[bytes, ...] | None:
+    def _keys_after(self, index: int, parts: Collection[Followed], keys_max: int) -> _Changes:
         keys = self._last[_KEY]
         trees = self._last[_TREE]
-        is_prefix = part.kind == "prefix"
-        if index < trees.since or any(
-            part.name.startswith(tree) or (is_prefix and tree.startswith(part.name))
-            for tree in trees.after(index)
-        ):
-            return None
-        if is_prefix:
-            return tuple(key for key in keys.after(index) if key.startswith(part.name))
-        return (part.name,) if keys.has_changed(part.name, index) else ()
+        changes: _Changes = dict.fromkeys(parts)
+        if index < keys.since or index < trees.since:
+            return changes
+        below: dict[bytes, list[bytes]] = {it.name: [] for it in parts if it.kind == "prefix"}
+        prefixes_of = _prefix_finder(below)
+        for key in keys.after(index) if below else ():
+            for prefix in prefixes_of(key):
+                if len(below[prefix]) <= keys_max:
+                    below[prefix].append(key)
+        names = sorted(part.name for part in parts)
+        in_deleted_tree = set()
+        above_deleted_tree: set[bytes] = set()
+        for tree in trees.after(index):
+            above_deleted_tree.update(prefixes_of(tree))
+            for name in names[bisect_left(names, tree) :]:
+                if not name.startswith(tree):
+                    break
+                in_deleted_tree.add(name)
+        for part in parts:
+            if part.name in in_deleted_tree:
+                continue
+            if part.kind == "key":
+                changes[part] = (part.name,) if keys.has_changed(part.name, index) else ()
+            elif part.name not in above_deleted_tree and len(below[part.name]) <= keys_max:
+                changes[part] = tuple(below[part.name])
+        return changes
+
+
+def _prefix_finder(prefixes: Collection[bytes]) -> Callable[[bytes], Iterator[bytes]]:
+    """Return a function that yields those of `prefixes` that a key starts with.
+
+    It does not try each prefix. Every prefix of the key is also a prefix of the last entry that
+    sorts before the key.
+    """
+    ordered = sorted(prefixes)
+    chains = [[], *(list(filter(each.startswith, ordered)) for each in ordered)]
+    return lambda key: takewhile(key.startswith, chains[bisect_right(ordered, key)])

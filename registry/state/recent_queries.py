@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache, partial
 from itertools import compress
 from typing import Final, cast
 
@@ -24,9 +26,10 @@ from registry.state.catalog.records import (
 )
 from registry.state.kv import LOCKS_TOPIC
 from registry.state.memory_query import MemoryQuery, StateMemory
-from registry.state.recent import LEADERSHIP, TOPIC_KINDS, Followed, RecentKind
+from registry.state.recent import KEY_ROWS_MAX, LEADERSHIP, TOPIC_KINDS, Followed, RecentKind
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
 from registry.storage.store import Reader
+from registry.values.sizes import limits
 from registry.words import Resource
 
 
@@ -71,12 +74,24 @@ class ChangedAfter(MemoryQuery[Changed], tag="changed-after", frozen=True, kw_on
     ) -> tuple[int, Changed]:
         index = max(1, memory.index)  # clients must not see 0, and entry 1 changes no state
         is_known = 0 < self.index <= index and self.cluster_id in ("", cluster_id)
-        parts = tuple(
-            _readable(permissions, memory, part, self.index) if is_known else None
-            for part in self.parts
-        )
+        services = sum(part.kind == "service" for part in self.parts)
+        limits.SERVICES.validate(services)
+        limits.TOPICS.validate(len(self.parts) - services)
+        readable = self._readable_changes(permissions, memory) if is_known else {}
+        parts = tuple(map(readable.get, self.parts))
         has_changed = any(part is None or part for part in parts)
         return self.index + has_changed, Changed(index, cluster_id, parts)
+
+    def _readable_changes(
+        self, permissions: Permissions, memory: StateMemory
+    ) -> dict[Followed, tuple[bytes, ...] | None]:
+        keys_max = KEY_ROWS_MAX if _reads_all(permissions, "key") else _CHECKED_MAX
+        # Check each item once, also if parts overlap.
+        may_read = cache(partial(_may_read_item, permissions, memory.reader))
+        return {
+            part: _readable(permissions, memory, part, self.index, names, may_read)
+            for part, names in memory.recent.after_each(self.index, self.parts, keys_max).items()
+        }
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
@@ -98,18 +113,22 @@ _CHECKED_MAX: Final = 1000
 
 
 def _readable(
-    permissions: Permissions, memory: StateMemory, part: Followed, index: int
+    permissions: Permissions,
+    memory: StateMemory,
+    part: Followed,
+    index: int,
+    names: tuple[bytes, ...] | None,
+    may_read: Callable[[Resource, bytes], bool | None],
 ) -> tuple[bytes, ...] | None:
-    """The changed items that the token may read; None if the client must read the part again."""
+    """The changed `names` that the token may read; None if the client must read the part again."""
     resource = _RESOURCES.get(part.kind, cast("Resource", part.kind))
-    names = memory.recent.after(index, part)
     if not names or part.kind == "feed" or _reads_all(permissions, resource):
         return names  # a feed's items are filtered when the feed is read
     # Make the client reread if there are too many names to check. The same goes for locks: the key
     # of a released lock is no longer known, so its permission cannot be checked.
     if part.kind == "locks" or len(names) > _CHECKED_MAX:
         return None
-    verdicts = [_may_read_item(permissions, memory.reader, resource, name) for name in names]
+    verdicts = [may_read(resource, name) for name in names]
     if None not in verdicts:
         return tuple(compress(names, verdicts))
     if part.name:  # the item was deleted; check the name as the client spelled it

@@ -140,7 +140,9 @@ class TopicIndex(Generic[T]):
             if topic in stored:
                 found[topic] = None
             if topic[0] == "kv":
-                for length in lengths:
+                # Any caller can wait for prefixes of thousands of lengths.
+                own = len(topic[1]) + 1
+                for length in lengths if len(lengths) <= own else range(own):
                     if (prefix := ("kv-prefix", topic[1][:length])) in stored:
                         found[prefix] = None
             elif topic[0] == "kv-tree":

@@ -24,6 +24,7 @@ from registry.runtime.background import in_background
 from registry.state.base import ReadResult
 from registry.state.catalog.health import ServiceHealth
 from registry.values.catalog import InstanceHealth
+from registry.values.sizes import limits
 
 routes = Routes(is_namespaced=True)
 
@@ -90,6 +91,7 @@ async def explain(request: ApiRequest) -> ReadResponse[DnsExplanationObject]:
 def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
     name = _NAME.of(request)
     tag = _TAG.of(request)
+    limits.NAME.validate(len(tag), "tag")  # the response repeats it for each instance
     datacenter = DATACENTER.of(request)
     lookup = explanation.lookup_of(name, rules)
     if lookup and lookup.kind is LookupKind.QUERY:

@@ -148,9 +148,13 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
         of_node = partial(_hosted_since, permissions, reader, self.service)
         hosted_since = lru_cache(_CACHED_NODES_MAX)(of_node)
         entries = filter(None, map(_restart_as_maintenance, merged))
-        return (entry for entry in entries if self._fits(entry, hosted_since))
+        fits = partial(self._fits, fold(self.node), fold(self.service), hosted_since)
+        return filter(fits, entries)
 
-    def _fits(self, entry: Entry, hosted_since: Callable[[str], int]) -> bool:
+    def _fits(
+        self, node: str, service: str, hosted_since: Callable[[str], int], entry: Entry
+    ) -> bool:
+        """`node` and `service` are the query's, folded only once because they may be long."""
         if not self._has_kind(entry.kind):
             return False
         if entry.time_ms < self.since_ms or (entry.first_ms or entry.time_ms) > self.until_ms:
@@ -162,11 +166,11 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
             )
         if _is_of_zone(entry):
             return True  # an entry about a zone may concern any service and node
-        if self.node and fold(self.node) != fold(entry.node):
+        if node and node != fold(entry.node):
             return False
         if self.service and not entry.service and entry.kind in _HEALTH_KINDS:
             return entry.index >= hosted_since(entry.node)
-        return not self.service or fold(self.service) == fold(entry.service)
+        return not service or service == fold(entry.service)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         only_keys = self.prefix is not None and not (self.service or self.node)
@@ -271,8 +275,9 @@ class CheckRecords(Listing[CheckRecord], tag="timeline-checks", frozen=True, kw_
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[CheckRecord, None, int]:
+        node = fold(self.node)
         for check in self._checks(permissions, reader):
-            fits = self.state in ("", check.status) and fold(self.node) in ("", fold(check.node))
+            fits = self.state in ("", check.status) and node in ("", fold(check.node))
             if fits and may_read_check(permissions, check):
                 yield self._record(reader, check)
         return max_index(reader, "checks", "services")

@@ -69,7 +69,8 @@ class ListApplications(
     ) -> Generator[ApplicationObject, None, int]:
         rows = [current_of(reader, self.app)] if self.app else known_applications(reader)
         if self.service:
-            rows = (each for each in rows if fold(self.service) in member_services(reader, each))
+            service = fold(self.service)
+            rows = (each for each in rows if service in member_services(reader, each))
         yield from filter(None, (_application(permissions, reader, each) for each in rows))
         return 0
 
