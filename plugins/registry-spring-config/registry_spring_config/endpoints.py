@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 import msgspec
+from starlette.convertors import StringConvertor, register_url_convertor
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
@@ -52,11 +53,18 @@ _HEADERS: Final = {
 _workers = ThreadPoolExecutor(2, thread_name_prefix="spring-config")
 
 
+class _AfterLastDash(StringConvertor):
+    """The profiles in `APP-PROFILES.yml`. With dashes in both parts, routing would be quadratic."""
+
+    regex = "[^/-]+"
+
+
 def routes() -> list[Route]:
+    register_url_convertor("after_last_dash", _AfterLastDash())
     reports = LateReports()
     return [
         *(
-            Route(f"{label}/{{app}}-{{profiles}}.{suffix}", partial(document, name))
+            Route(f"{label}/{{app}}-{{profiles:after_last_dash}}.{suffix}", partial(document, name))
             for label in ("", "/{label}")
             for suffix, name in _FORMATS.items()
         ),

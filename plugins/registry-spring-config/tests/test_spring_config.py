@@ -81,6 +81,7 @@ async def test_the_paths_of_springs_server(agent: Guarded) -> None:
         ("none/prod", 404, "no configuration for none"),
         (f"{'a,' * 8}a/prod", 400, "Too many"),
         (f"my-shop/{'p' * 2000}", 400, "invalid names"),
+        (f"{'a-' * 32_000}/prod", 400, "invalid names"),  # backtracking would take minutes
     ]:
         answer = await agent.send(f"{GET}/{path}")
         assert (answer.status_code, text in answer.text) == (status, True), (path, answer.text)
