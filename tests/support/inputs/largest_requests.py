@@ -56,7 +56,7 @@ def send(address: tuple[str, int], method: str, shape: Shape) -> tuple[int, byte
 
 def shapes_of(document: Schema, template: str, operation: Schema) -> Iterator[Shape]:
     """Yield the requests for one operation."""
-    parameters = [_resolved(document, each) for each in operation["parameters"]]
+    parameters = [resolved(document, each) for each in operation["parameters"]]
     names = [each["name"] for each in parameters if each["in"] == "query"]
     waiting = "&".join(f"{name}={value}" for name, value in _WAITING.items() if name in names)
     plain = _ARGUMENT.sub("a", template)
@@ -162,7 +162,7 @@ def _takes_text(schema: Schema) -> bool:
 
 def _places(document: Schema, schema: Schema, place: str = "") -> Iterator[tuple[str, Schema, Any]]:
     """Yield each field's place and schema, and a function that makes a body with a value there."""
-    schema = _resolved(document, schema)
+    schema = resolved(document, schema)
     yield place, schema, lambda value: value
     if place.count(".") >= 3:
         return
@@ -177,7 +177,7 @@ def _places(document: Schema, schema: Schema, place: str = "") -> Iterator[tuple
 
 def _filled(document: Schema, schema: Schema, text: str, levels: int = 3) -> Any:
     """Return a value whose free texts are all `text`."""
-    schema = _resolved(document, schema)
+    schema = resolved(document, schema)
     if schema.get("type") == "string":
         return text
     if "items" in schema:
@@ -190,7 +190,7 @@ def _filled(document: Schema, schema: Schema, text: str, levels: int = 3) -> Any
     }
 
 
-def _resolved(document: Schema, part: Schema) -> Schema:
+def resolved(document: Schema, part: Schema) -> Schema:
     if "$ref" not in part:
         return part
     _, components, section, name = part["$ref"].split("/")

@@ -29,7 +29,7 @@ def write_keys(path: Path, *keys: str) -> str:
     return str(path)
 
 
-def _plugins_with_routes() -> dict[str, object]:
+def plugins_with_routes() -> dict[str, object]:
     sys.path.append(str(Path(__file__).parents[3] / "plugins" / "registry-spring-config"))
     spec = find_spec(import_module("registry_spring_config").__name__)
     assert spec is not None
@@ -52,7 +52,7 @@ def guarded_cluster(root: Path, stabilization: str = "10s") -> Iterator[list[Gua
             keys["kv_versions"] = {"prefixes": [""]}
             keys["autopilot"] = {"last_contact_threshold": "1h"}  # healthy also after a stall
             keys["autopilot"]["server_stabilization_time"] = stabilization
-            keys["plugins"] = _plugins_with_routes()
+            keys["plugins"] = plugins_with_routes()
             return stack.enter_context(guarded_thread(root, name, *arguments, **keys))
 
         leader = start("agent-leader", "-server", "-bootstrap", secrets=secrets)
