@@ -55,6 +55,9 @@ ANSWER_S, LAST_ANSWER_S = 1.0, 3.0
 #: the leader goes on by its own clock for the pause.
 ATTEMPTS_MAX, PAUSE_S = 2, 60.0
 
+#: A successor that is outvoted too hands the leadership back within this time.
+HANDED_BACK_S: Final = 10.0
+
 
 def far_from(own_s: float, others_s: Mapping[str, float]) -> list[str]:
     """Return the servers whose clocks do not agree with ours, the earliest clock first."""
@@ -89,6 +92,7 @@ class LeaderClock:
         self._next_attempt_s = -math.inf
         #: The servers that had not answered before the last attempt.
         self._silent: set[str] = set()
+        self._attempted_at_s = -math.inf
         self._role_changed = asyncio.Event()
         self._flights = SingleFlight()
 
@@ -104,10 +108,15 @@ class LeaderClock:
         if change.leader_id not in ("", self._consensus.server_id):
             self._attempts = 0
             self._next_attempt_s = -math.inf
-            # Two servers may remember a stopped one differently. If its answer counted more than
-            # once, they could hand over to each other without end.
+        elif change.leader_id and self._is_handed_back():
+            # Two servers may remember a stopped one differently. If its answer counted again, they
+            # could hand over to each other without end.
             while self._silent:
                 self._offsets_s.pop(self._silent.pop(), None)
+
+    def _is_handed_back(self) -> bool:
+        has_succeeded = self._attempts == 0
+        return has_succeeded and time.monotonic() < self._attempted_at_s + HANDED_BACK_S
 
     async def now_ms(self) -> int:
         """Return the date for a command, in ms since 1970. Usually this does not wait.
@@ -177,6 +186,7 @@ class LeaderClock:
         logger.warning("handing over, because this clock is %s those of most servers", distance)
         # Count the attempt first: it has succeeded only when another server leads.
         self._attempts += 1
+        self._attempted_at_s = time.monotonic()
         if self._attempts % ATTEMPTS_MAX == 0:
             self._next_attempt_s = time.monotonic() + PAUSE_S
         try:

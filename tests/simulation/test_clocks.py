@@ -233,6 +233,19 @@ async def jump_while_a_server_is_down(cluster: Cluster) -> None:
     assert cluster.leader() is right
 
 
+async def elected_again_while_a_server_is_down(cluster: Cluster) -> None:
+    assert_unharmed = await guard(cluster)
+    wrong, down, right = await roles(cluster)
+    await asyncio.sleep(5)
+    down.crash(loses_power=True)
+    wrong.wall_offset_s += YEAR_S
+    await leader_among([right])
+    await asyncio.sleep(15)
+    await elect(wrong)
+    await assert_unharmed()
+    assert cluster.leader() is right
+
+
 async def jump_without_writes(cluster: Cluster) -> None:
     leader, *others = await roles(cluster)
     await asyncio.sleep(20)
@@ -299,6 +312,20 @@ async def no_majority_agrees(cluster: Cluster) -> None:
     assert await named_by_status(leader) == [each.name for each in cluster.servers]
 
 
+async def different_memories_of_a_stopped_server(cluster: Cluster) -> None:
+    """Each of two servers believes that the stopped server agrees with the other one."""
+    leader, follower, down = await roles(cluster)
+    assert await named_by_status(leader) == []  # each server asks all others
+    down.wall_offset_s += HOUR_S
+    await asyncio.sleep(6)
+    down.crash(loses_power=True)
+    term = leader.driver.term
+    follower.wall_offset_s += HOUR_S
+    await asyncio.sleep(15)
+    await assert_steady(cluster, 70)
+    assert leader.driver.term == term + 2
+
+
 async def right_enough(cluster: Cluster) -> None:
     """A small step, a step of all clocks and a pause cause no handover."""
     leader, follower, _ = await roles(cluster)
@@ -360,12 +387,14 @@ _CASES: list[tuple[Script, dict[str, object]]] = [
     (wrong_at_the_election, {**_GUARDED, "engine": "etcd"}),
     (jump_while_leading, _GUARDED),
     (jump_while_a_server_is_down, _GUARDED),
+    (elected_again_while_a_server_is_down, _GUARDED),
     (jump_without_writes, {"engine": "postgres"}),
     (jump_in_a_pause, _GUARDED),
     (wrong_after_the_leader_has_died, _GUARDED),
     (two_of_five_are_wrong, {**_GUARDED, "servers": 5}),
     (no_majority_agrees, _GUARDED),
     (no_majority_agrees, {**_GUARDED, "servers": 2}),
+    (different_memories_of_a_stopped_server, {}),
     (right_enough, {}),
     (election_with_a_silent_server, {}),
     (older_peers, {"faults": "oldest_start"}),
