@@ -7,19 +7,22 @@ from collections.abc import AsyncIterator
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
+from registry.characters import using
 from registry.errors import OutOfRange
 from registry.server.writing.new_characters import is_leaders_own, settle
 from registry.state.base import Refused
 from registry.state.catalog.commands import Register
-from registry.state.catalog.records import NODES
+from registry.state.catalog.records import CHECKS, NODES
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.names import TABLE_LEVEL
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch
-from registry.values.catalog import Node, Service
+from registry.values.catalog import Check, CheckSpec, Node, Service
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.inputs.new_characters import CAPITAL, HAN, SMALL, examples, texts_in
+from support.invariants import store_of
 from support.upgrades.open_upgrade import founded_at
 
 FINISH = "PUT operator/finish-upgrade?force"
@@ -132,6 +135,39 @@ async def test_a_node_from_python_3_11_works_during_the_upgrade(old: Guarded, na
     assert (await old.ok(f"GET health/node/{name}"))[0]["Output"] == "down"
     await old.ok("PUT catalog/deregister", body={"Node": name})
     assert await nodes(old) == {SMALL}
+
+
+def is_accepted(stored: Check, service: Service | None = None) -> bool:
+    """Whether the leader proposes a new output for a check that an old version has stored."""
+    state = store_of([(CHECKS.key("n", stored.check_id), msgspec.msgpack.encode(stored))])
+    checks = (replace(stored, output="new"),)
+    command = Register(node="n", address="10.0.0.1", service=service, checks=checks)
+    with using("table"):
+        return not isinstance(settle(command, None, state), Refused)
+
+
+def test_a_stored_name_with_a_new_capital_does_not_become_a_first_key() -> None:
+    """Without a key that has such a name, each server would fold it by its own Python."""
+    check = Check(node="n", check_id="c", name=CAPITAL)
+    assert not is_accepted(check, Service(id=CAPITAL, name=CAPITAL))
+    assert is_accepted(replace(check, name=HAN))
+    assert is_accepted(replace(check, check_id=CAPITAL, name=f"Check {CAPITAL}"))
+
+
+@pytest.mark.parametrize(
+    ("url", "is_hidden_alike"),
+    [
+        (f"http://a/{HAN}?q={HAN}&page=1", True),
+        (f"http://hidden@a/{HAN}?token=hidden", True),
+        (f"http://a/?{HAN}_token=x", False),
+        ("http://a:\U00011f50/x@y", False),
+    ],
+)
+def test_a_stored_url_is_accepted_if_each_python_hides_the_same(
+    url: str, is_hidden_alike: bool
+) -> None:
+    check = Check(node="n", check_id="c", name="c", definition=CheckSpec(http=url))
+    assert is_accepted(check) == is_hidden_alike
 
 
 async def test_the_finish_waits_until_unreachable_rows_are_deleted(

@@ -16,6 +16,7 @@ import msgspec
 
 from registry import characters
 from registry.errors import FINISH_COMMAND
+from registry.redaction import redact_url, redact_urls
 from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.steps import Proceed, Write
 from registry.state.acl.declarations import servers_only
@@ -23,7 +24,7 @@ from registry.state.acl.tables import InternalAclCommand
 from registry.state.base import Command, Refused, Transaction
 from registry.state.level import RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine
-from registry.state.names import TABLE_LEVEL, unreachable
+from registry.state.names import TABLE_LEVEL, NamedRows, unreachable
 from registry.storage.store import Reader
 from registry.values.catalog import ALIAS_KEYS
 from registry.values.sizes.limits import shortened
@@ -60,10 +61,24 @@ class _Text(NamedTuple):
         """Whether versions of Python may disagree about the text."""
         if self.text.isascii():
             return False
-        is_risky = characters.may_fold_differently(self.text.encode(errors="replace"))
         if self.is_in_deletion:
-            return is_risky and self.field not in _PARSED
-        return is_risky or bool(characters.first_newer(self.text))
+            return self.may_fold_differently and self.field not in _PARSED
+        return self.may_fold_differently or bool(characters.first_newer(self.text))
+
+    @property
+    def may_fold_differently(self) -> bool:
+        return characters.may_fold_differently(self.text.encode(errors="replace"))
+
+    @property
+    def may_hide_differently(self) -> bool:
+        """Whether the text is a URL in which some version of Python finds a credential."""
+        if self.field not in _PARSED:
+            return False
+        redact = redact_urls if self.field == "script_args" else redact_url
+        newer = [ord(each) for each in set(self.text) if characters.first_newer(each)]
+        # A Python takes a new character either for a part of a word, or for a sign.
+        readings = (self.text.translate(dict.fromkeys(newer, old)) for old in "é§")
+        return any(redact(each) != each for each in readings)
 
 
 def has_new_characters(command: Command) -> bool:
@@ -92,7 +107,9 @@ def settle(
     stored = _stored_names(command, state)
     absent: dict[str, str] = {}
     for each in _texts(command):
-        if not each.is_unsettled or _by_table(each.text) in stored:
+        if not each.is_unsettled:
+            continue
+        if _by_table(each.text) in stored and not each.may_hide_differently:
             continue
         if not each.is_in_deletion:
             return _refusal(each)
@@ -174,10 +191,25 @@ def _stored_names(command: Command, state: Reader) -> set[str]:
     # Untyped data can make a command fail. The servers would then refuse it in any case.
     with suppress(AttributeError, LookupError, TypeError, ValueError):
         command.apply(Transaction(reader))
-    tables = [each.table for each in SCHEMA.named_rows]
-    rows = reader.rows.items()
-    records = (it.decode(raw) for key, raw in rows for it in tables if key.startswith(it.prefix))
-    return {_by_table(each.text) for record in records for each in _texts(record)}
+    return {
+        name
+        for key, raw in reader.rows.items()
+        for rows in SCHEMA.named_rows
+        if key.startswith(rows.table.prefix)
+        for name in _settled_names(rows, rows.table.decode(raw))
+    }
+
+
+def _settled_names(rows: NamedRows, record: object) -> list[str]:
+    """Return the folded names of a stored record that all servers would fold alike.
+
+    Only a stored key tells a server how to fold a new capital (`StateMachine.follows_python`).
+    """
+    with characters.using("table"):
+        names = {characters.fold(it.text): it.may_fold_differently for it in _texts(record)}
+        keys = b"".join(rows.keys_of(record))
+    has_risky_key = any(is_risky and name.encode() in keys for name, is_risky in names.items())
+    return [name for name, is_risky in names.items() if has_risky_key or not is_risky]
 
 
 async def keep_rows_reachable(machine: StateMachine, write: Write, proceed: Proceed) -> object:
