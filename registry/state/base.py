@@ -263,10 +263,10 @@ class Command(
             validate_declared(cls, Command, "authorize")
 
     @property
-    def is_deletion(self) -> bool:
+    def stores_no_names(self) -> bool:
         """Whether the command stores none of its names, so that no character in them is refused.
 
-        A subclass may set `is_deletion = True` (`registry.server.writing.new_characters`).
+        A deletion sets `stores_no_names = True` (`registry.server.writing.new_characters`).
         """
         return False
 

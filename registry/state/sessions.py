@@ -263,7 +263,7 @@ class SessionDestroy(Command[bool], tag="session-destroy", frozen=True, kw_only=
     rpc_name = "Session.Apply"
     timer = "session.apply"
     authorize = _writes_session
-    is_deletion = True
+    stores_no_names = True
 
     def apply(self, tx: Transaction) -> bool | Refused:
         session = find_session(tx, self.id)

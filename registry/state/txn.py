@@ -111,7 +111,7 @@ class NodeOperation(msgspec.Struct, frozen=True, kw_only=True, tag="node", omit_
     verb: Verb
     node: Node
 
-    is_deletion = property(_deletes)
+    stores_no_names = property(_deletes)
 
 
 class ServiceOperation(
@@ -121,14 +121,14 @@ class ServiceOperation(
     node: str
     service: Service
 
-    is_deletion = property(_deletes)
+    stores_no_names = property(_deletes)
 
 
 class CheckOperation(msgspec.Struct, frozen=True, kw_only=True, tag="check", omit_defaults=True):
     verb: Verb
     check: Check
 
-    is_deletion = property(_deletes)
+    stores_no_names = property(_deletes)
 
 
 _CatalogOperation = NodeOperation | ServiceOperation | CheckOperation

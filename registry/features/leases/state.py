@@ -232,7 +232,7 @@ class DeregisterLease(Command[bool], tag="lease-deregister", frozen=True, kw_onl
     id: str
 
     authorize = needs("service", "write", "service")
-    is_deletion = True
+    stores_no_names = True
 
     def apply(self, tx: Transaction) -> bool:
         if find_lease(tx, self.service, self.id) is None:

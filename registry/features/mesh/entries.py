@@ -187,7 +187,7 @@ class DeleteConfigEntry(Command[bool], tag="config-delete", frozen=True, kw_only
     rpc_name = "ConfigEntry.Delete"
     timer = "config_entry.delete"
     has_size_limits = False
-    is_deletion = True
+    stores_no_names = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         _validate_write(permissions, reader, self.kind, self.name)

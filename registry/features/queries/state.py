@@ -131,7 +131,7 @@ class DeleteQuery(Command[bool], tag="query-delete", frozen=True, kw_only=True):
     is_contested = True
     rpc_name = "PreparedQuery.Apply"
     timer = "prepared-query.apply"
-    is_deletion = True
+    stores_no_names = True
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, None, _find_query(reader, self.id))

@@ -266,7 +266,7 @@ class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_o
 
     label: str = ""
 
-    is_deletion = True
+    stores_no_names = True
 
     def visible(
         self, permissions: Permissions, value: UndrainOutcome | Refused
@@ -329,7 +329,7 @@ class SetWeight(TargetCommand[WeightOutcome], tag="weight-set", frozen=True, kw_
     weight: int | None
 
     @property
-    def is_deletion(self) -> bool:
+    def stores_no_names(self) -> bool:
         return self.weight is None
 
     def apply(self, tx: Transaction) -> WeightOutcome | Refused:

@@ -54,14 +54,14 @@ _RESOURCES: Final[tuple[Resource, ...]] = ("node", "service", "session", "query"
 class _Text(NamedTuple):
     field: str
     text: str
-    is_in_deletion: bool
+    is_lookup: bool  # the command only looks for a record with this name, as a deletion does
 
     @property
     def is_unsettled(self) -> bool:
         """Whether versions of Python may disagree about the text."""
         if self.text.isascii():
             return False
-        if self.is_in_deletion:
+        if self.is_lookup:
             return self.may_fold_differently and self.field not in _PARSED
         return self.may_fold_differently or bool(characters.first_newer(self.text))
 
@@ -101,7 +101,7 @@ def settle(
     """Return a command that every Python applies alike, with its checked permissions, or refuse.
 
     A name that a record already has is accepted, so that its checks can still change. Any other
-    name in a deletion is replaced by a name that no record has. Otherwise a newer Python would fold
+    name in a lookup is replaced by a name that no record has. Otherwise a newer Python would fold
     it into the name of another record, and delete that record. Takes as long as `apply`.
     """
     stored = _stored_names(command, state)
@@ -111,7 +111,7 @@ def settle(
             continue
         if _by_table(each.text) in stored and not each.may_hide_differently:
             continue
-        if not each.is_in_deletion:
+        if not each.is_lookup:
             return _refusal(each)
         absent.setdefault(each.text, f"unknown-{uuid.uuid4()}")
     if not absent:
@@ -138,22 +138,22 @@ def _by_table(name: str) -> str:
         return characters.fold(name)
 
 
-def _texts(value: object, field: str = "", is_in_deletion: bool = False) -> Iterator[_Text]:
+def _texts(value: object, field: str = "", is_lookup: bool = False) -> Iterator[_Text]:
     """Yield the names, ids, secrets, rules and URLs in a command or a record, at any depth."""
     if isinstance(value, str):
         if field in _NAMES or field in _PARSED:
-            yield _Text(field, value, is_in_deletion)
+            yield _Text(field, value, is_lookup)
     elif isinstance(value, msgspec.Struct):
-        is_in_deletion = is_in_deletion or getattr(value, "is_deletion", False)
+        is_lookup = is_lookup or getattr(value, "stores_no_names", False)
         for name in value.__struct_fields__:
             if part := getattr(value, name):
-                yield from _texts(part, name, is_in_deletion)
+                yield from _texts(part, name, is_lookup)
     elif isinstance(value, (tuple, list)):
         for part in value:
-            yield from _texts(part, field, is_in_deletion)
-    elif isinstance(value, dict) and not is_in_deletion:
+            yield from _texts(part, field, is_lookup)
+    elif isinstance(value, dict) and not is_lookup:
         for key in value.keys() & _NAMES_IN_MAPS.get(field, ()):
-            yield _Text(key, characters.as_text(value[key]), is_in_deletion)
+            yield _Text(key, characters.as_text(value[key]), is_lookup)
 
 
 def _renamed(value: Any, names: Mapping[str, str], field: str = "") -> Any:

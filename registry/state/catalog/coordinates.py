@@ -56,7 +56,7 @@ class UpdateCoordinates(Command[bool], tag="coordinate-update", frozen=True, kw_
     updates: tuple[NodeCoordinate, ...]
 
     rpc_name = "Coordinate.Update"
-    is_deletion = True  # it skips unknown nodes, so their names must not cost the others an update
+    stores_no_names = True  # it skips unknown nodes
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         for update in self.updates:

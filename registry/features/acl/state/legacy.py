@@ -81,7 +81,7 @@ class DestroyLegacyToken(GlobalCommand[None], tag="acl-legacy-destroy", frozen=T
 
     secret: str
 
-    is_deletion = True
+    stores_no_names = True
 
     def is_global(self, reader: Reader) -> bool:
         token = token_with_secret(reader, self.secret)

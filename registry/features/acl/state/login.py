@@ -170,7 +170,7 @@ class DeleteAuthMethod(AclCommand[None], tag="acl-method-delete", frozen=True, k
     #: Set by the leader of a secondary datacenter, because only the primary deletes global tokens.
     only_local: bool = False
 
-    is_deletion = True
+    stores_no_names = True
 
     def apply(self, tx: Transaction) -> None:
         while _remove_group(tx, self.name, self.only_local):
@@ -192,7 +192,7 @@ class ShrinkAuthMethod(
     name: str
     only_local: bool = False
 
-    is_deletion = True
+    stores_no_names = True
 
     def apply(self, tx: Transaction) -> bool:
         return _remove_group(tx, self.name, self.only_local)
@@ -247,7 +247,7 @@ class DeleteBindingRule(AclCommand[None], tag="acl-binding-delete", frozen=True,
 
     id: str
 
-    is_deletion = True
+    stores_no_names = True
 
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("binding rule", self.id):
