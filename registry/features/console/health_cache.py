@@ -19,7 +19,7 @@ from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.catalog.health import AllHealth
 from registry.state.catalog.permissions import reads_whole_catalog
-from registry.state.catalog.records import fold, node_checks_topic, service_topic
+from registry.state.catalog.records import fold, node_checks_topic, node_topic, service_topic
 from registry.state.machine import StateMachine
 from registry.values.health.capacity import CheckState, ServiceState
 
@@ -69,4 +69,5 @@ class ServiceHealthCache(_HealthCache):
 
 class NodeHealthCache(_HealthCache):
     kind = NodeStates
-    followed = (node_checks_topic(""),)
+    # A new agent that takes over a node changes no check, but resets the history of `serfHealth`.
+    followed = (node_checks_topic(""), node_topic(""))
