@@ -267,8 +267,9 @@ async def _definition_error(request: ApiRequest, query: PreparedQuery) -> str | 
     """Like `query_error`, but check the sizes and the token before a template is compiled."""
     if query.template.type:
         size = validate_sizes(query)
-        if request.caller.is_home:  # only another datacenter knows what the token may do there
-            validate_query_write(await request.caller.permissions(), query)
+        # Only the datacenter's servers know the current permissions. A client agent caches them.
+        if (caller := request.caller).is_home and caller.agent.config.server:
+            validate_query_write(await caller.permissions(), query)
         await take_turn(size, may_refuse=True)
     return query_error(query)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import dns.asyncquery
@@ -11,7 +12,7 @@ import pytest
 
 from registry.features.queries import endpoints
 from registry.state.regexp import compile_pattern
-from support.access.guarded import AS_ROOT, ROOT, Guarded
+from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_thread, rules
 from support.timing.work import work_meter
 
 
@@ -99,3 +100,14 @@ async def test_the_templates_of_consul_s_manual_work(agent: Guarded) -> None:
     for name in ("geo-db-customer-primary", "mysql-customer"):
         assert len((await agent.ok(f"GET query/{name}/execute"))["Nodes"]) == 1
         assert await dns_status(agent, name) == dns.rcode.NOERROR
+
+
+def test_a_client_agent_accepts_a_template_as_soon_as_the_policy_does(tmp_path: Path) -> None:
+    with guarded_thread(tmp_path, "server", "-server", "-bootstrap") as server:
+        join = f"-retry-join=127.0.0.1:{server.ok('GET agent/self')['Member']['Port']}"
+        with guarded_thread(tmp_path, "client", join) as client:
+            token = server.issue(rules(query=":read"))
+            assert client.send("POST query", token.secret, template("a")).status == 403
+            policy = {"Name": token.policy_name, "Rules": rules(query=":write")}
+            server.ok(f"PUT acl/policy/{token.policy}", body=policy)
+            client.ok("POST query", token.secret, template("a"))
