@@ -1,4 +1,4 @@
-"""Bounds for the values in a command.
+"""Bounds for the values in a command, and for the lengths in a query.
 
 The type of a field can carry a bound: `flags: Unsigned`. Otherwise an integer must fit in 64 signed
 bits, a float must be finite, and untyped data may be nested at most `NESTING_MAX` levels deep. It
@@ -48,6 +48,24 @@ def bounds_decoder(kinds: Iterable[type[msgspec.Struct]]) -> msgspec.msgpack.Dec
     """
     bounded: Any = Union[tuple(map(_bounded, kinds))]  # noqa: UP007 - built from a tuple
     return msgspec.msgpack.Decoder(bounded, dec_hook=_validate_nesting)
+
+
+def length_error(query: msgspec.Struct) -> str | None:
+    """The error if a field of a query is longer than its `Bound` allows, or None."""
+    for name, most in _length_bounds(type(query)):
+        if len(getattr(query, name)) > most:
+            return f"the length of `{name}` is over {most}"
+    return None
+
+
+@functools.cache
+def _length_bounds(kind: type[msgspec.Struct]) -> list[tuple[str, int]]:
+    return [
+        (field.name, mark.meta.max_length)
+        for field in struct_fields(kind)
+        for mark in typing.get_args(field.type)
+        if isinstance(mark, Bound) and mark.meta.max_length is not None
+    ]
 
 
 @functools.cache

@@ -42,7 +42,7 @@ from registry.state.backup import restore
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dump
 from registry.state.backup.restore import Restores, SwitchState, parse_switch
 from registry.state.base import Command, Query, Refused, Transaction, WriteOrigin
-from registry.state.bounds import bounds_decoder
+from registry.state.bounds import bounds_decoder, length_error
 from registry.state.catalog import commands as catalog_commands
 from registry.state.catalog import coordinates, health, history, summaries
 from registry.state.catalog import invariants as catalog_invariants
@@ -162,11 +162,13 @@ def encode_query(query: Query) -> bytes:
 
 
 def decode_query(raw: bytes) -> Query:
-    """Decode a query from another agent. Raises `Corrupt` if this version does not know it."""
+    """Decode a query from another agent. Raises `Corrupt` if it is unknown or out of bounds."""
     try:
         query: Query = SCHEMA.query_decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"not a query that this version knows: {error}") from error
+    if too_long := length_error(query):
+        raise Corrupt(f"not a valid query: {too_long}")
     return query
 
 

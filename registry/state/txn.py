@@ -246,7 +246,6 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
     is_contested = has_dry_run = True
     rpc_name = "Txn.Apply"
     timer = "txn.apply"
-    authorize = _authorize_each
     visible = _visible_results
 
     def key_writes(self) -> Sequence[KeyWrite]:
@@ -257,6 +256,12 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
             for op in self.operations
             if isinstance(op, KvOperation) and op.verb in _KV_WRITES
         ]
+
+    def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        # Gets need no token, and every server would keep their results while it applies them.
+        if not any(map(is_write, self.operations)):
+            raise Rejected("a transaction that only reads must be sent as a read")
+        _authorize_each(self, permissions, reader)
 
     def for_token(self, permissions: Permissions, reader: Reader) -> Txn:
         """Return the transaction with `hidden` filled in, if the state's level allows that."""

@@ -31,10 +31,10 @@ from registry.state.catalog.credentials import with_credentials
 from registry.state.catalog.records import (
     CHECKS,
     DEFINED_CHECK,
+    INSTANCES,
     NODES,
     get_check,
     get_node,
-    instances_of,
 )
 from registry.state.tables import Table
 from registry.state.topics import ALL, Topic, table_topic
@@ -46,12 +46,10 @@ from registry.values.sizes import limits
 logger = logging.getLogger("registry.server.leader")
 
 T = TypeVar("T")
-Row = TypeVar("Row", Check, Node)
+Row = TypeVar("Row", Check, Node, Service)
 
-#: The most checks that are handled in one step of the event loop, and the most writes in flight.
+#: The most rows that are handled in one step of the event loop, and the most writes in flight.
 STEP = 64
-#: A scan of the catalog yields to the event loop after this many rows.
-SCAN_STEP = 512
 #: A new leader gives the probers this time to call, before it lists a check as not run.
 ARRIVAL_S = 3.0
 
@@ -221,10 +219,10 @@ class _Leadership:
             if _has_flag(node, "external-probe"):
                 self._stale[fold(node.node), fold(_PING_ID)] = None
 
-    async def _rows(self, table: Table[Row]) -> AsyncIterator[Row]:
-        start = table.prefix
-        stop = prefix_stop(table.prefix)
-        while rows := list(self._reader.scan(start, stop, limit=SCAN_STEP)):
+    async def _rows(self, table: Table[Row], *parts: str) -> AsyncIterator[Row]:
+        start = table.key(*parts)
+        stop = prefix_stop(start)
+        while rows := list(self._reader.scan(start, stop, limit=STEP)):
             for _, raw in rows:
                 yield table.decode(raw)
             start = rows[-1][0] + b"\0"
@@ -297,9 +295,10 @@ class _Leadership:
 
     async def _keys_of(self, service: str) -> list[Key]:
         """Return the checks of a service's instances and of their nodes."""
-        instances = list(instances_of(self._reader, service)) if self._defined else []
+        if not self._defined:
+            return []
         keys: dict[Key, None] = {}
-        async for each in _in_steps(instances):
+        async for each in self._rows(INSTANCES, fold(service)):
             if (node := fold(each.node)) in self._defined:
                 keys[node, fold(_PING_ID)] = None
                 keys |= {

@@ -19,8 +19,9 @@ from collections.abc import Callable
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.errors import TooLarge
+from registry.errors import Rejected, TooLarge
 from registry.features.queries.access import (
+    has_name,
     listed_queries,
     one_query,
     validate_query_read,
@@ -32,6 +33,7 @@ from registry.features.queries.definitions import (
     ServiceQuery,
 )
 from registry.features.queries.templates import render_template
+from registry.features.queries.validation import NEEDS_SESSION
 from registry.state import sessions
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.acl.grants import PERMISSIONS_TOPIC
@@ -94,6 +96,9 @@ class CreateQuery(Command[str], tag="query-create", frozen=True, kw_only=True):
     timer = "prepared-query.apply"
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
+        # An unnamed query needs no permission. Without a session, any caller could fill the state.
+        if not (has_name(self.query) or self.query.session):
+            raise Rejected(f"Invalid prepared query: {NEEDS_SESSION}")
         validate_query_write(permissions, self.query)
 
     def stamped(self, now_ms: int) -> CreateQuery:

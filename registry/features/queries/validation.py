@@ -14,6 +14,8 @@ from registry.state.regexp import PatternError
 from registry.values.catalog import metadata_error
 from registry.values.text.durations import parse_duration
 
+NEEDS_SESSION = "Must be bound to a session"
+
 
 def query_error(query: PreparedQuery) -> str | None:
     """The error in a definition, or None. Raises `TooLarge` for a template above a limit."""
@@ -26,7 +28,7 @@ def query_error(query: PreparedQuery) -> str | None:
 
 def _service_error(query: PreparedQuery) -> str | None:
     if not query.name and not query.template.type and not query.session:
-        return "Must be bound to a session"
+        return NEEDS_SESSION
     if query.token == HIDDEN_TOKEN:
         return (
             f"Bad Token '{HIDDEN_TOKEN}', "

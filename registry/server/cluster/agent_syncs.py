@@ -48,12 +48,12 @@ from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.acl.tables import acl_index, token_with_secret
 from registry.state.base import ReadOptions, max_index
 from registry.state.catalog.records import (
+    INSTANCES,
     adjusted_index,
     adjusted_topic,
     checks_of_node,
     fold,
     get_node,
-    instances_of,
     node_topic,
     services_of_node,
 )
@@ -63,6 +63,7 @@ from registry.storage.store import Reader
 from registry.values.catalog import Check
 from registry.values.members import Member, MemberStatus
 from registry.values.reporting.publisher import Publisher
+from registry.values.sizes import limits
 from registry.values.steering import is_drain
 
 #: If a reporting agent's node is not in the catalog, the answer waits this long for it to be added.
@@ -189,11 +190,12 @@ class AgentSyncs:
 
     async def blocked_records(self, call: BlockedRecordsCall) -> list[BlockedRecord]:
         await self.state.admit(ReadOptions())
+        limits.validate_sizes(call)
         service = fold(call.service)
         found = self._reported_records()
         wanted = (each for each in found if not service or fold(each.service) == service)
         if service:
-            return list(islice(chain(self._silent_hosts(call.service), wanted), LISTED_MAX))
+            return list(islice(chain(self._silent_hosts(service), wanted), LISTED_MAX))
         return list(islice(chain(wanted, self._unchecked()), LISTED_MAX))
 
     def faulty_files(self) -> list[BlockedRecord]:
@@ -258,13 +260,12 @@ class AgentSyncs:
         ]
 
     def _silent_hosts(self, service: str) -> list[BlockedRecord]:
-        if not (names := self.silent_agents()):
-            return []
-        hosts = {each.node: each.name for each in instances_of(self.state.machine.reader, service)}
+        """The silent agents that have an instance of `service`, which must be folded."""
+        reader = self.state.machine.reader
         return [
-            BlockedRecord(name, "agent", name, hosts[name], "no-contact", "")
-            for name in names
-            if name in hosts
+            BlockedRecord(name, "agent", name, instance.name, "no-contact", "")
+            for name in self.silent_agents()
+            for instance in islice(INSTANCES.scan(reader, service, fold(name)), 1)
         ]
 
     def _is_silent(self, member: Member) -> bool:

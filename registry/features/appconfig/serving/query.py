@@ -142,7 +142,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
     `pin` if its node is known and with `instance` if not.
     """
 
-    app: str
+    app: Annotated[str, Bound(max_length=NAMES_BYTES_MAX)]
     profiles: Annotated[tuple[str, ...], Bound(max_length=PROFILES_MAX)] = ()
     file: str = ""
     pin: int = 0  # the release that a rollout has given the instance; ignored if outdated
