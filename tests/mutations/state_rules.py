@@ -61,8 +61,8 @@ STATE_RULES = {
         [
             (
                 instance_topics,
-                "(connect_topic(name), *map(topic, proxies))",
-                "(*map(topic, proxies),)",
+                "(connect_topic(name), *map(topic, sorted(set(proxies))))",
+                "(*map(topic, sorted(set(proxies))),)",
             )
         ],
         _WATCHERS,

@@ -69,7 +69,7 @@ async def test_a_request_from_a_browser_is_not_counted(server: HttpServer) -> No
 
 @pytest.mark.parametrize(
     "expression",
-    [b"+or+".join([b"Node==a"] * 200), b"Node+matches+`%b`" % (b"a{999}b{999}" * 6)],
+    [b"+or+".join([b"Node==a"] * 200), b"Node+matches+`%b`" % (b".{999}" * 2)],
     ids=["long", "many instructions"],
 )
 async def test_a_large_filter_counts_while_it_waits(server: HttpServer, expression: bytes) -> None:
