@@ -144,13 +144,16 @@ class Pattern:
         #: The most steps that `found_in` takes for each byte of a text. A step takes about 20 ns.
         self.steps_per_byte = _steps_per_byte(self._program)
 
-    def found_in(self, text: str) -> bool:
-        """Whether the pattern matches anywhere in the text."""
-        return _search(self._program, self.steps_per_byte, text) is not None
+    def found_in(self, text: str, limit: limits.Limit = limits.MATCH) -> bool:
+        """Whether the pattern matches anywhere in the text.
+
+        Only a thread may raise the `limit`: RE2 releases the interpreter while it searches.
+        """
+        return _search(self._program, self.steps_per_byte, text, limit) is not None
 
     def groups_in(self, text: str) -> list[str] | None:
         """The first match and its groups, or None. A group without a match is ""."""
-        match = _search(self._capturing, _steps_per_byte(self._capturing), text)
+        match = _search(self._capturing, _steps_per_byte(self._capturing), text, limits.MATCH)
         return None if match is None else [match.group(), *(part or "" for part in match.groups())]
 
     @cached_property
@@ -158,12 +161,14 @@ class Pattern:
         return _compile(self._text, captures=True)
 
 
-def _search(program: Any, steps_per_byte: int, text: str) -> Any:
+def _search(program: Any, steps_per_byte: int, text: str, limit: limits.Limit) -> Any:
     """Return RE2's first match or None. Unencodable characters count as "?": RE2 reads UTF-8."""
     raw = text.encode("utf-8", "replace")
-    if steps_per_byte * len(raw) > limits.MATCH.maximum:
-        most = limits.MATCH.maximum // steps_per_byte
-        raise PatternTooLarge(f"{limits.MATCH.error()}: a simpler expression, or {most} bytes")
+    if steps_per_byte * len(raw) > limit.maximum:
+        raise PatternTooLarge(
+            f"Too large: this regular expression can search {limit.maximum // steps_per_byte} "
+            f"bytes, but a text has {len(raw)}; use a simpler expression"
+        )
     return program.search(raw.decode())
 
 

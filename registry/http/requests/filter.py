@@ -21,6 +21,7 @@ def filter_errors() -> Iterator[None]:
     try:
         yield
     except FilterTooLarge as error:
-        raise HttpError(400, f"{TOO_LARGE}: {error}") from None
+        reason = str(error).removeprefix("Too large: ")
+        raise HttpError(400, f"{TOO_LARGE}: {reason}") from None
     except InvalidFilter as error:
         raise HttpError(500, f"Failed to create boolean expression evaluator: {error}") from None

@@ -239,6 +239,9 @@ class _Compilation(msgspec.Struct):
         self.instructions += pattern.instructions
         if self.instructions > (most := limits.FILTER_PATTERNS.maximum):
             raise FilterTooLarge(f"its regular expressions have more than {most} instructions")
+        # A binding rule, which is `strict`, runs on the event loop whatever it costs.
+        if pattern.steps_per_byte > _CHEAP_STEPS and not self.strict:
+            return partial(pattern.found_in, limit=limits.FILTER_MATCH)
         return pattern.found_in
 
 

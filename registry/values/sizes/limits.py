@@ -72,6 +72,8 @@ PATTERN: Final = Limit("regular expression", 4096, "characters")
 PATTERN_CLASSES: Final = Limit("regular expression", 32, "Unicode classes")
 PATTERN_GROUPS: Final = Limit("regular expression", 64, "capturing groups")
 MATCH: Final = Limit("regular expression times its text", 5_000_000, "steps")
+#: For a filter that is applied in a thread. Any accepted filter can search a check's usual output.
+FILTER_MATCH: Final = Limit("costly filter times its text", 250_000_000, "steps")
 FILTER_PATTERNS: Final = Limit("regular expressions of a filter", 50_000, "RE2 instructions")
 TEMPLATE: Final = Limit("variables of a template with their values", 64 << 10, "characters")
 RULES: Final = Limit("ACL rules", 128 << 10, "characters")

@@ -124,12 +124,12 @@ async def test_the_patterns_of_a_filter_share_their_limits(
 
 
 async def test_a_filter_is_refused_for_a_text_that_is_too_long_for_it(agent: Guarded) -> None:
-    await agent.register("n", "web", Check={"Name": "c", "Output": "a" * 100_000})
+    await agent.register("n", "web", Check={"Name": "c", "Output": "a" * 200_000})
     url = "GET health/node/n?filter="
     assert len(await agent.ok(url + quote("Output matches `^a*$`"))) == 1
     refused = await agent.send(url + quote("Output matches `(a?){1000}b`"))
     assert refused.status_code == 413
-    assert refused.text.startswith("Too large: regular expression times its text")
+    assert refused.text.startswith("Too large: this regular expression can search")
 
 
 #: Lists with a filter, and a text field of their items.
@@ -158,3 +158,13 @@ async def test_a_costly_filter_is_not_applied_on_the_event_loop(agent: Guarded) 
             assert len(await agent.ok(url)) == len(everything)
         assert work.match_steps
         assert not work.matches_on_loop, path
+
+
+@pytest.mark.parametrize("pattern", ["^HTTP.{0,200}OK", "^.{1,255}$|OK", "OK(.?){1000}"])
+async def test_an_accepted_filter_can_search_the_longest_output(
+    agent: Guarded, pattern: str
+) -> None:
+    check = {"Name": "long", "Status": "passing", "Output": "HTTP OK".ljust(4096, "x")}
+    await agent.register("n1", "web", Check=check)
+    found = await agent.ok("GET health/node/n1?filter=" + quote(f"Output matches `{pattern}`"))
+    assert [each["Name"] for each in found] == ["long"]
