@@ -6,14 +6,13 @@ import re
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from browser.test_pages import PHONE, WIDE, assert_accessible
-from registry.server.writing import proposals
+from registry.server import clocks
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.process import AgentProcess, wait_until
 
@@ -29,8 +28,8 @@ class BackdatedAgent:
         #: How long before `now_s` the next writes happen.
         self.ago_s = 0
 
-    def time_ns(self) -> int:
-        return (self.now_s - self.ago_s) * 10**9
+    def now_ms(self) -> int:
+        return (self.now_s - self.ago_s) * 1000
 
     def register(self, node: str, **parts: Any) -> None:
         body = {"Node": node, "Address": "10.0.0.1", **parts}
@@ -46,8 +45,7 @@ class BackdatedAgent:
 def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[BackdatedAgent]:
     with agent_thread(arguments=("-dev", "-ui")) as agent:
         site = BackdatedAgent(agent)
-        clock = SimpleNamespace(time_ns=site.time_ns, perf_counter=time.perf_counter)
-        monkeypatch.setattr(proposals, "time", clock)
+        monkeypatch.setattr(clocks, "now_ms", site.now_ms)
         yield site
 
 
