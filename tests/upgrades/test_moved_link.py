@@ -114,7 +114,12 @@ def test_ok_to_stop_refuses_an_environment_that_was_renamed(tmp_path: Path) -> N
 def test_ok_to_stop_tries_the_last_release(tmp_path: Path) -> None:
     former = former_version(tmp_path / "former", list(FORMER_VERSIONS)[-1])
     running = with_plugin(present_version(tmp_path / "running"))
-    with server_of(tmp_path, running, THROUGH_PROGRAM) as server:
+    # The last release founds the cluster, so that its upgrade is open.
+    with server_of(tmp_path, former, THROUGH_PROGRAM) as server:
+        server.client.put("/v1/kv/a")
+        server.stop()
+        running.install(server)
+        server.start()
         former.install(server)
         reasons, warnings = objections(server)
         assert (reasons, "runs now: team." in warnings) == ("", True)

@@ -30,7 +30,11 @@ from support.plugins.packages import REPOSITORY
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
 #: The commit and the feature level of each former version.
-FORMER_VERSIONS = {"0.9.1": ("5859b4f36", 2), "0.10.0": ("8c530cfca", 3)}
+FORMER_VERSIONS = {
+    "0.9.1": ("5859b4f36", 2),
+    "0.10.0": ("8c530cfca", 3),
+    "0.11.0": ("9526afea5", 3),
+}
 
 #: Python runs this first. The package that it imports is the one that the agent runs.
 _SITECUSTOMIZE = """
