@@ -266,6 +266,7 @@ class AgentSyncs:
             BlockedRecord(name, "agent", name, instance.name, "no-contact", "")
             for name in self.silent_agents()
             for instance in islice(INSTANCES.scan(reader, service, fold(name)), 1)
+            if instance.node == name
         ]
 
     def _is_silent(self, member: Member) -> bool:
