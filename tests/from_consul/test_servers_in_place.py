@@ -54,13 +54,13 @@ def successor(monkeypatch: pytest.MonkeyPatch) -> Iterator[Successor]:
         yield make
 
 
-def hold_lock(agent: AgentProcess) -> str:
-    """Return a session that ends if the node or its service is critical or missing for a moment."""
+def hold_lock(agent: AgentProcess, checks: tuple[str, ...] = ("serfHealth", "db")) -> str:
+    """Return a session that ends if one of the `checks` is critical or missing for a moment."""
     check = {"CheckID": "db", "TCP": agent.http_address, "Interval": "1h", "Status": "passing"}
     register(agent.client, "db", Check=check)
     path = f"/v1/health/node/{agent.name}"
     wait_until(lambda: len(agent.client.get(path).json()) == 2, "both checks")
-    body = {"Checks": ["serfHealth", "db"]}
+    body = {"Checks": checks}
     session: str = agent.client.put("/v1/session/create", json_body=body).json()["ID"]
     assert agent.client.put(f"/v1/kv/lock/{agent.name}", {"acquire": session}).json()
     return session
@@ -148,10 +148,11 @@ def test_three_servers_of_which_one_lags_and_comes_first(
         token=MASTER_TOKEN,
     ) as old:
         client = old.clients[0]
-        sessions = set(map(hold_lock, old.servers))
-        before = voters(client)
         leader = client.client.get("/v1/status/leader").json()
         servers = sorted(old.servers, key=lambda each: leader.startswith(f"{each.address}:"))
+        # Consul restarts on the first server, and then reports the check `db` there as critical.
+        sessions = {hold_lock(servers[0], ("serfHealth",)), *map(hold_lock, servers[1:])}
+        before = voters(client)
         ours = [successor(each, "-bootstrap-expect=3", BRIDGE_FLAG) for each in servers]
         sessions.add(hold_lock(client))
 
