@@ -45,9 +45,10 @@ DownPolicy = Words[Literal["allow", "deny", "extend-cache", "async-cache"]]
 ReadMode = Words[Literal["default", "stale", "consistent"]]
 
 #: Why a command was refused. `registry.http.responses.errors` has the status of each kind.
-RefusalKind = Words[
-    Literal["invalid", "bad-request", "forbidden", "not-found", "conflict", "too-large", "dry-run"]
-]
+RefusalKind = Words[Literal[
+    "invalid", "bad-request", "forbidden", "not-found", "conflict", "too-large", "unavailable",
+    "dry-run",
+]]  # fmt: skip
 
 #: An operation on a key. Transactions use some of these verbs for the catalog too.
 Verb = Words[Literal[

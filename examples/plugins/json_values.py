@@ -20,7 +20,7 @@ def validate(writes: Sequence[KvWrite]) -> None:
             try:
                 msgspec.json.decode(write.value)
             except (ValueError, msgspec.DecodeError, RecursionError) as error:
-                # Any other exception would be a failure of the plugin, and five suspend it.
+                # Any other exception would refuse the write too, but without saying why.
                 raise WriteRefused(f"{write.key} is not valid JSON: {error}") from None
 
 

@@ -187,7 +187,8 @@ class KvWrite(msgspec.Struct, frozen=True, kw_only=True):
     """A requested write of one key.
 
     `verb` is "set", "cas", "lock", "unlock", "delete", "delete-cas" or "delete-tree" (`key` is then
-    the prefix). `value` is None for deletions.
+    the prefix). `value` is None for deletions. It is empty if a client sends none, as is usual for
+    "lock" and "unlock".
     """
 
     verb: Verb
@@ -205,14 +206,14 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
     returns to accept the writes, and raises `WriteRefused` to refuse them all. It may be async, or
     block, for 2 seconds at most.
 
-    `on_failure` says whether writes are allowed or refused while the validator itself fails, or is
-    disabled after too many failures.
+    Any other exception refuses that request too, with 403. A timeout refuses it with 503. With
+    `on_failure="allow"`, the request is accepted unchecked in both cases.
     """
 
     name: str
     validate: Callable[[Sequence[KvWrite]], Any]
     prefix: str = ""
-    on_failure: Literal["allow", "refuse"] = "allow"
+    on_failure: Literal["allow", "refuse"] = "refuse"
 
 
 @hookspec

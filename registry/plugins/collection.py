@@ -490,8 +490,8 @@ class Plugins:
     def change_sinks(self) -> list[hooks.ChangeSink]:
         return self._collect(hooks.ChangeSink)
 
-    def kv_validators(self) -> list[hooks.KvValidator]:
-        return self._collect(hooks.KvValidator)
+    def kv_validators(self) -> list[isolation.IsolatedValidator]:
+        return cast("list[isolation.IsolatedValidator]", self._collect(hooks.KvValidator))
 
     def key_services(self) -> list[hooks.KeyService]:
         return self._collect(hooks.KeyService)

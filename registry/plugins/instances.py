@@ -43,7 +43,7 @@ class Factory(msgspec.Struct, frozen=True):
     def try_create(self, given: object, definition: Any) -> Any:
         """Convert the settings and call `create`. Returns an error instead of raising it.
 
-        Otherwise one client's invalid definitions would count as failures, and pause the hook.
+        Otherwise one client's invalid definitions would count as failures of the plugin.
         """
         try:
             settings = convert_settings(given, self.kind.settings, self.kind.key)
@@ -87,7 +87,7 @@ class Instance:
 
     async def validate(self) -> Any:
         """Like `validate_now`, without blocking the agent's event loop."""
-        call = self.record.call_isolated
+        call = partial(self.record.call_isolated, name=self._factory.kind.key)
         try:
             made = await call(self.hook, self._validate, limit_s=CREATE_LIMIT_S)
         except PluginError as error:

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, cast
 
 from msgspec.structs import asdict, replace
 
-from registry.errors import ConfigError, PluginError, RegistryError
+from registry.errors import ConfigError, Overloaded, PluginError, RegistryError, Unavailable
 from registry.hooks import (
     CallHandler,
     Change,
@@ -59,13 +59,14 @@ from registry.plugins.join_providers import isolate_provider
 from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
-from registry.plugins.record import PluginRecord, exception_text, logger
+from registry.plugins.record import Breaker, NoAnswer, PluginRecord, exception_text, logger
 from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
 from registry.values.definitions import CheckDefinition, WatchDefinition
 from registry.values.text.durations import format_duration
+from registry.values.text.quote import quote
 
 #: Time limit for reading one configuration file.
 READ_LIMIT_S = 10.0
@@ -333,8 +334,30 @@ def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSin
     return replace(sink, deliver=deliver)
 
 
-def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> KvValidator:
-    """Wrap a validator. The wrapped `validate` is async, and raises only `WriteRefused`."""
+class IsolatedValidator(KvValidator, frozen=True, kw_only=True):
+    """A plugin's validator, with the circuit breaker that tells whether it keeps timing out."""
+
+    plugin: str
+    breaker: Breaker
+
+
+def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> IsolatedValidator:
+    """Wrap a validator. The wrapped `validate` is async, and applies `on_failure`.
+
+    It raises `WriteRefused`, or `Unavailable` if the same write may succeed later. The client gets
+    only the type of an exception, because its text may quote a secret.
+    """
+    failed = f"the write could not be validated: plugin {record.name} failed"
+    where = f"in its validator {quote(validator.name)}"
+    details = f"see `registry plugins info {record.name}` on the leader"
+
+    def refusal(error: RegistryError) -> Exception:
+        if isinstance(error, NoAnswer | Overloaded):
+            return Unavailable(f"{failed} to answer in time {where}; try again in a few seconds")
+        if not isinstance(error, PluginError):  # the validator raised one of the registry's errors
+            error = record.failed(hook, error)
+        kind = error.reason.partition(":")[0]
+        return WriteRefused(f"{failed} with {kind} {where}; {details}", 403)
 
     async def validate(writes: Sequence[KvWrite]) -> None:
         try:
@@ -342,14 +365,20 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
                 hook,
                 validator.validate,
                 writes,
+                name=validator.name,
                 limit_s=VALIDATE_LIMIT_S,
                 allowed_errors=(WriteRefused,),
             )
         except RegistryError as error:
+            refused = refusal(error)
             if validator.on_failure == "refuse":
-                raise WriteRefused(f"the write could not be validated: {error}", 403) from error
+                raise refused from error
 
-    return replace(validator, validate=validate)
+    return IsolatedValidator(
+        **asdict(replace(validator, validate=validate)),
+        plugin=record.name,
+        breaker=record.breaker(hook, validator.name),
+    )
 
 
 class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
@@ -372,7 +401,12 @@ class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
         """Transform a definition from the agent's event loop."""
         try:
             changed = await self.record.call_isolated(
-                self.hook, self.transform, dict(definition), source, limit_s=TRANSFORM_LIMIT_S
+                self.hook,
+                self.transform,
+                dict(definition),
+                source,
+                name=self.name,
+                limit_s=TRANSFORM_LIMIT_S,
             )
         except RegistryError:
             return None
@@ -404,7 +438,12 @@ class IsolatedPanel(UiPanel, frozen=True, kw_only=True):
     async def draw(self, request: PanelRequest) -> str:
         """The panel's HTML. Raises `PluginError` or another `RegistryError` if rendering fails."""
         html: str = await self.record.call_isolated(
-            self.hook, self.render, request, limit_s=PANEL_LIMIT_S, result_error=_html_error
+            self.hook,
+            self.render,
+            request,
+            name=self.slug,
+            limit_s=PANEL_LIMIT_S,
+            result_error=_html_error,
         )
         return html
 

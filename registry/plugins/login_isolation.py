@@ -23,7 +23,11 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
 
     async def value_names(config: Mapping[str, Any]) -> Any:
         return await call(
-            kind.value_names, config, allowed_errors=(ValueError,), result_error=_names_error
+            kind.value_names,
+            config,
+            name=f"{kind.name}.value_names",
+            allowed_errors=(ValueError,),
+            result_error=_names_error,
         )
 
     async def verify(config: Mapping[str, Any], bearer_token: str) -> Any:
@@ -32,6 +36,7 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
                 kind.verify,
                 config,
                 bearer_token,
+                name=f"{kind.name}.verify",
                 allowed_errors=(LoginRefused,),
                 result_error=lambda result: struct_error(result, LoginClaims),
             )
@@ -39,7 +44,7 @@ def isolate_login_type(kind: LoginType, record: PluginRecord, hook: str) -> Logi
             # Hide the reason: it may quote the configuration, and the client is not logged in.
             raise LoginRefused("the auth method has failed; see the log of the leader") from error
 
-    # Call `probe` without the circuit breaker, so that its failures cannot pause logins.
+    # Call `probe` without the circuit breaker, so that its timeouts cannot pause logins.
     probe = kind.probe and partial(
         record.call, hook, kind.probe, limit_s=LOGIN_LIMIT_S, allowed_errors=(LoginRefused,)
     )

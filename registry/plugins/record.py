@@ -22,7 +22,6 @@ from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
 from registry.plugins.workers import WorkerPool
 from registry.redaction import redact_urls
-from registry.runtime.backoff import Backoff
 from registry.runtime.shares import Budget, current_caller
 from registry.runtime.tasks import is_set_within
 
@@ -38,18 +37,14 @@ START_WAIT_S = 10.0
 #: second must not fill the memory.
 ERRORS_MAX = 20
 
-#: A hook is paused after this many failures in a row.
-FAILURES_MAX = 5
-#: A call that timed out counts as several failures, because its caller had to wait.
-HANG_WEIGHT = 3
-#: The first pause of a failing hook. It doubles with each further failure, up to `PAUSE_S_MAX`.
-PAUSE_S = 30.0
-PAUSE_S_MAX = 600.0
-
+#: A function is paused after this many timeouts in a row, so that its callers need not wait.
+TIMEOUTS_MAX = 2
+#: How long the pause lasts. It is short, because a paused validator refuses writes.
+PAUSE_S = 5.0
 
 #: How many `call_isolated` calls of one plugin run at once; further calls wait for a slot. Without
-#: this limit, many writers at once would exceed the limit of the plugin's threads. That would count
-#: as a failure of a validator, and their writes could pass unchecked.
+#: this limit, many writers at once would exceed the limit of the plugin's threads, and a working
+#: validator would fail.
 ISOLATED_CALLS_MAX = OUTSTANDING_MAX // 8
 
 #: How many requests the routes of one plugin serve at once. The limit is shared fairly among
@@ -75,36 +70,41 @@ class HookEvent(NamedTuple):
     hook: str
 
 
-class Breaker(msgspec.Struct):
-    """A circuit breaker: pauses a hook that keeps failing.
+class NoAnswer(PluginError):
+    """A function has timed out, or was not called because it is paused."""
 
-    While it is closed, all calls pass. `FAILURES_MAX` failures in a row open it: no calls pass
-    until the pause is over. The next call is a trial. If it succeeds, the breaker closes; if it
-    fails, the breaker opens again for twice as long. Times come from `time.monotonic` and are
-    passed in.
+
+class Breaker(msgspec.Struct):
+    """A circuit breaker: pauses one function that keeps timing out.
+
+    `TIMEOUTS_MAX` timeouts in a row open it for `PAUSE_S`. Then one call passes as a trial. Any
+    answer closes the breaker. An exception is an answer too, because a caller's input can cause it,
+    and must not affect other callers. Times come from `time.monotonic` and are passed in.
     """
 
-    failures: int = 0
+    timeouts: int = 0
     open_until: float = 0.0
-    _trials: int = 0
 
-    def allows(self, now: float) -> bool:
-        return now >= self.open_until
+    def admit(self, now: float, limit_s: float) -> bool:
+        """Return whether a call may start. A trial keeps further calls out for its `limit_s`."""
+        if now < self.open_until:
+            return False
+        if self.timeouts >= TIMEOUTS_MAX:
+            self.open_until = now + limit_s
+        return True
 
-    def succeeded(self) -> None:
-        self.failures = 0
+    def answered(self) -> None:
+        self.timeouts = 0
         self.open_until = 0.0
-        self._trials = 0
 
-    def failed(self, now: float, weight: int = 1) -> float:
-        """Count a failure. Returns how many seconds the hook is paused now, or 0."""
-        self.failures += weight
-        if self.failures < FAILURES_MAX:
-            return 0.0
-        pause = Backoff(PAUSE_S, PAUSE_S_MAX).pause_s(self._trials)
-        self._trials += 1
-        self.open_until = now + pause
-        return pause
+    def timed_out(self, now: float) -> None:
+        self.timeouts += 1
+        if self.timeouts >= TIMEOUTS_MAX:
+            self.open_until = now + PAUSE_S
+
+    def was_open_since(self, since: float) -> bool:
+        """Whether the function was paused after this time, and has not answered again."""
+        return self.timeouts >= TIMEOUTS_MAX and self.open_until > since
 
 
 class TaskStatus(msgspec.Struct, eq=False):
@@ -132,7 +132,8 @@ class PluginRecord:
     load_errors: dict[str, str] = field(default_factory=dict)
     calls: int = 0
     seconds: float = 0.0
-    breakers: dict[str, Breaker] = field(default_factory=dict)
+    #: By the hook and the name of the function.
+    breakers: dict[tuple[str, str], Breaker] = field(default_factory=dict)
     #: The supervised tasks that have not ended. The plugin's thread changes the list.
     tasks: list[TaskStatus] = field(default_factory=list)
     #: What the plugin declares in `registry_permissions`.
@@ -310,48 +311,55 @@ class PluginRecord:
         hook: str,
         function: Callable[..., Any],
         *arguments: Any,
+        name: str,
         limit_s: float,
         allowed_errors: _ErrorTypes = (),
         result_error: Callable[[Any], str | None] = lambda result: None,
     ) -> Any:
-        """Like `call`, but through the hook's circuit breaker.
+        """Like `call`, with a circuit breaker and worker threads for this function alone.
 
-        Raises `PluginError` at once while the breaker is open. Also raises it if `result_error`
-        returns a text for the result.
+        `name` tells the function from the others of its hook. Raises `NoAnswer` after `limit_s`,
+        and at once while the breaker is open. Raises `PluginError` if `result_error` returns a text
+        for the result.
 
         `limit_s` starts when the call gets a slot. The wait for a slot is short, because calls that
         hang open the breaker.
         """
+        breaker = self.breaker(hook, name)
+        pool = self.threads.pool_of(f"{hook} {name}")
+        call = partial(self.call, hook, limit_s=None, allowed_errors=allowed_errors, pool=pool)
         async with self._slots:
-            breaker = self.breakers.setdefault(hook, Breaker())
-            if not breaker.allows(time.monotonic()):
-                raise PluginError(self.name, hook, "it failed too often and is paused for a while")
+            if not breaker.admit(time.monotonic(), limit_s):
+                raise NoAnswer(self.name, hook, "it keeps timing out and is paused for a while")
             try:
-                result = await self.call(
-                    hook, function, *arguments, limit_s=limit_s, allowed_errors=allowed_errors
-                )
-            except allowed_errors:
-                breaker.succeeded()
+                async with asyncio.timeout(limit_s):
+                    result = await call(function, *arguments)
+            except TimeoutError:  # `call` turns the function's own TimeoutError into a PluginError
+                raise self._timed_out(hook, name, limit_s) from None
+            except Overloaded as error:  # usually the function has not run, so it is no answer
+                self.failed(hook, str(error))
                 raise
-            except RegistryError as error:
-                if isinstance(error, Overloaded):
-                    self.failed(hook, str(error))
-                hung = isinstance(error.__cause__, TimeoutError)
-                self._count_failure(hook, weight=HANG_WEIGHT if hung else 1)
+            except Exception:
+                breaker.answered()
                 raise
-            if reason := result_error(result):
-                failure = self.failed(hook, reason)
-                self._count_failure(hook)
-                raise failure
-            breaker.succeeded()
-            return result
+        breaker.answered()
+        if reason := result_error(result):
+            raise self.failed(hook, reason)
+        return result
 
-    def _count_failure(self, hook: str, weight: int = 1) -> None:
-        breaker = self.breakers.setdefault(hook, Breaker())
-        if pause := breaker.failed(time.monotonic(), weight):
-            text = "plugin hook is paused plugin=%s hook=%s failures=%d seconds=%.0f"
-            logger.warning(text, self.name, hook, breaker.failures, pause)
+    def breaker(self, hook: str, name: str) -> Breaker:
+        """The circuit breaker of a function that `call_isolated` calls."""
+        return self.breakers.setdefault((hook, name), Breaker())
+
+    def _timed_out(self, hook: str, name: str, limit_s: float) -> NoAnswer:
+        failure = self.failed(hook, TimeoutError(timeout_text(limit_s)))
+        breaker = self.breaker(hook, name)
+        breaker.timed_out(time.monotonic())
+        if breaker.timeouts == TIMEOUTS_MAX:
+            text = "plugin function keeps timing out and is paused plugin=%s hook=%s name=%s"
+            logger.warning(text, self.name, hook, name)
             self._count("plugin.breaker_opened", hook)
+        return NoAnswer(self.name, hook, failure.reason)
 
     def _count(self, metric: str, hook: str) -> None:
         self.on_event(HookEvent(metric, self.name, hook))
@@ -373,8 +381,8 @@ class PluginRecord:
             "Outstanding": self.threads.outstanding,
             "LeftAlone": {
                 hook: round(breaker.open_until - now, 1)
-                for hook, breaker in self.breakers.items()
-                if not breaker.allows(now)
+                for (hook, _), breaker in self.breakers.items()
+                if breaker.was_open_since(now)
             },
             "Tasks": [
                 {

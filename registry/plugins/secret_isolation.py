@@ -46,7 +46,11 @@ def _without_error_text(function: Callable[..., Any]) -> Callable[..., Any]:
 def isolate_key_service(service: KeyService, record: PluginRecord, hook: str) -> KeyService:
     call = partial(record.call_isolated, hook, limit_s=KEY_LIMIT_S, result_error=_key_error)
     wrap = _without_error_text(service.wrap)
-    return replace(service, wrap=partial(call, wrap), unwrap=partial(call, service.unwrap))
+    return replace(
+        service,
+        wrap=partial(call, wrap, name=f"{service.name}.wrap"),
+        unwrap=partial(call, service.unwrap, name=f"{service.name}.unwrap"),
+    )
 
 
 def _key_error(given: object) -> str | None:

@@ -303,7 +303,8 @@ class Refused(msgspec.Struct, frozen=True, tag=True):
     """The reason why a command was refused. It is the same on every server.
 
     `kind` determines the HTTP status in `registry.http.responses.errors`: "invalid" gives 500 with
-    the text (as Consul's servers answer), "bad-request" 400, "not-found" 404, "conflict" 409.
+    the text (as Consul's servers answer), "bad-request" 400, "not-found" 404, "conflict" 409,
+    "unavailable" 503.
     """
 
     reason: str

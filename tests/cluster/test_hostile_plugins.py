@@ -139,7 +139,7 @@ def hostile(act: Callable[[], Any]) -> dict[str, Any]:
     class Validators(Misbehaviour):
         @hookimpl
         def registry_kv_validators(self) -> list[KvValidator]:
-            return [KvValidator(name="hostile", validate=self.soon)]
+            return [KvValidator(name="hostile", validate=self.soon, on_failure="allow")]
 
     class Routes(Misbehaviour):
         @hookimpl

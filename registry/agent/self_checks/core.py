@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Literal, cast
@@ -25,12 +26,16 @@ from registry.server.secrets.self_checks import undecryptable, unshared_keys
 from registry.server.server import Server
 from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
 from registry.values.members import MemberStatus
+from registry.values.text.quote import quote
 
 DISK_VARIABLE = "REGISTRY_DISK_WARNING_PERCENT"
 DISK_PERCENT_MAX = 90
 
 #: Time limit for reaching another datacenter. It is shorter than the limit of the whole check.
 DATACENTER_S = 1.5
+
+#: How long a validator is still reported after its pause, if no write has tried it again.
+PAUSE_REPORTED_S = 60.0
 
 
 #: A check as the agent calls it. The caller has the server's token.
@@ -68,6 +73,7 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
         agent_check(name="tasks", run=partial(failing_tasks, server)),
         agent_check(name=TLS, run=partial(rejected_certificate, server)),
         agent_check(name="tokens", run=TokenCheck(server).run, where="leader"),
+        agent_check(name="validators", run=paused_validators, where="leader"),
     ]
 
 
@@ -157,6 +163,22 @@ async def plugin_versions(caller: Caller) -> list[Finding]:
             remedy="Install the plugin in the agent's version, and restart the agent.",
         )
         for each in caller.agent.plugins.version_warnings()
+    ]
+
+
+async def paused_validators(caller: Caller) -> list[Finding]:
+    """Report validators that keep timing out. Not exceptions, which any writer can cause."""
+    since = time.monotonic() - PAUSE_REPORTED_S
+    return [
+        Finding(
+            severity="critical" if each.on_failure == "refuse" else "warning",
+            text=f"On {caller.agent.node_name}, the validator {quote(each.name)} of the plugin "
+            f"{each.plugin} keeps timing out and is paused, so writes under {quote(each.prefix)} "
+            f"are {'refused with 503' if each.on_failure == 'refuse' else 'accepted unchecked'}.",
+            remedy="Repair what the validator waits for. A write tries it again every few seconds.",
+        )
+        for each in caller.agent.plugins.kv_validators()
+        if each.breaker.was_open_since(since)
     ]
 
 

@@ -112,7 +112,7 @@ TLS = (
 PLUGINS = (
     counter("plugin.calls", "calls", "Calls of a hook.", "plugin", "hook"),
     counter("plugin.errors", "errors", "Failures of a hook or a task.", "plugin", "hook"),
-    counter("plugin.breaker_opened", "pauses", "A failing hook was paused.", "plugin", "hook"),
+    counter("plugin.breaker_opened", "pauses", "A function kept timing out.", "plugin", "hook"),
     counter("plugin.task_restarts", "restarts", "A failed task started again.", "plugin", "hook"),
     counter("plugin.metrics_dropped", "values", "Values beyond a plugin's limits.", "plugin"),
 )

@@ -29,6 +29,7 @@ REFUSED_STATUS = {
     "not-found": 404,
     "conflict": 409,
     "too-large": 413,
+    "unavailable": 503,
 }
 
 #: Exception class -> status, most specific class first. All other errors are 500.

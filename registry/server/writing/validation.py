@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from registry.errors import Unavailable
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
@@ -60,6 +61,9 @@ async def plugin_refusal(
                 await validator.validate(writes)  # async, because plugin isolation wraps it
             except WriteRefused as refusal:
                 return Refused(refusal.text, _KINDS.get(refusal.status, "bad-request"))
+            except Unavailable as error:
+                # As a result, not as an error: agents would take an error for this server's outage.
+                return Refused(str(error), "unavailable")
     return None
 
 

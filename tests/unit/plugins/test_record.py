@@ -1,4 +1,4 @@
-"""Calls into a plugin have a time limit and are counted. A hook is paused after many failures."""
+"""Calls into a plugin have a time limit and are counted. Only timeouts pause a function."""
 
 from __future__ import annotations
 
@@ -7,22 +7,23 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
 from registry.errors import Overloaded, PluginError
 from registry.plugins.record import (
     ERRORS_MAX,
-    FAILURES_MAX,
     ISOLATED_CALLS_MAX,
     PAUSE_S,
-    PAUSE_S_MAX,
     REQUESTS_MAX,
+    TIMEOUTS_MAX,
     Breaker,
     HookEvent,
     PluginRecord,
 )
 from registry.plugins.threads import OUTSTANDING_MAX
+from registry.plugins.workers import WORKERS_MAX
 from registry.runtime.shares import current_caller
 from support.http_api.wire import outcome_of
 from support.runs.campaign import assert_in_time
@@ -120,19 +121,19 @@ async def test_the_first_errors_are_kept_and_all_are_counted(record: PluginRecor
     assert report["ErrorCount"] == ERRORS_MAX + 5
 
 
-async def test_a_hook_that_keeps_failing_is_paused(
+async def test_many_failures_neither_pause_a_function_nor_flood_the_log(
     record: PluginRecord, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for _ in range(FAILURES_MAX):
-        with pytest.raises(PluginError, match="nobody"):
-            await record.call_isolated(HOOK, fail, limit_s=5)
-    calls = record.calls
-    with pytest.raises(PluginError, match="failed too often and is paused"):
-        await record.call_isolated(HOOK, fail, limit_s=5)
-    assert record.calls == calls
-    assert f"plugin hook is paused plugin=mine hook={HOOK} failures={FAILURES_MAX}" in caplog.text
-    assert 0 < record.report()["LeftAlone"][HOOK] <= PAUSE_S
-    await record.call_isolated("registry_other", time.monotonic, limit_s=5)
+    for number in range(200):
+        with pytest.raises(PluginError, match="ValueError"):
+            await record.call_isolated(HOOK, int, f"no {number}", name="f", limit_s=60)
+    for _ in range(10):
+        with pytest.raises(PluginError, match="nonsense"):
+            await record.call_isolated(
+                HOOK, str, "nonsense", name="f", limit_s=60, result_error=str
+            )
+    assert await record.call_isolated(HOOK, int, "1", name="f", limit_s=60) == 1
+    assert len(caplog.records) == ERRORS_MAX + len((32, 64, 128))
 
 
 async def test_cancelling_a_call_ends_it_in_the_plugin(record: PluginRecord) -> None:
@@ -153,35 +154,50 @@ async def test_cancelling_a_call_ends_it_in_the_plugin(record: PluginRecord) -> 
     assert await asyncio.to_thread(ended.wait, 5)
 
 
-def test_the_breaker_pauses_for_longer_each_time() -> None:
+def test_the_breaker_admits_one_trial_after_each_pause() -> None:
     breaker = Breaker()
     now = 100.0
-    for _ in range(FAILURES_MAX - 1):
-        assert breaker.failed(now) == 0
-        assert breaker.allows(now)
-    pauses = []
-    for _ in range(7):
-        pauses.append(breaker.failed(now))
-        assert not breaker.allows(now + pauses[-1] - 0.1)
-        now += pauses[-1]
-        assert breaker.allows(now)  # the trial
-    assert pauses == [PAUSE_S, 60, 120, 240, 480, PAUSE_S_MAX, PAUSE_S_MAX]
-    breaker.succeeded()
-    assert breaker.failed(now) == 0
+    for _ in range(TIMEOUTS_MAX):
+        assert breaker.admit(now, 2)
+        breaker.timed_out(now)
+    for _ in range(10):
+        assert not breaker.admit(now + PAUSE_S - 0.1, 2)
+        now += PAUSE_S
+        assert breaker.admit(now, 2)
+        assert not breaker.admit(now + 1.9, 2)
+        now += 2
+        breaker.timed_out(now)
+    assert breaker.was_open_since(now)
+    assert not breaker.was_open_since(now + PAUSE_S)
+    breaker.answered()
+    breaker.timed_out(now)
+    assert breaker.admit(now, 2)
+    assert breaker.admit(now, 2)
+    assert not breaker.was_open_since(-1)
 
 
-async def test_a_hanging_call_counts_as_several_failures(record: PluginRecord) -> None:
+async def test_timeouts_pause_only_their_function(
+    record: PluginRecord, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.plugins.record.PAUSE_S", 600)
     go_on = threading.Event()
-    for _ in range(2):
-        with pytest.raises(PluginError, match="took longer"):
-            await record.call_isolated(HOOK, go_on.wait, limit_s=0.01)
-    with pytest.raises(PluginError, match="is paused"):
-        await record.call_isolated(HOOK, go_on.wait, limit_s=0.01)
-    go_on.set()
+    hang = partial(record.call_isolated, HOOK, go_on.wait, name="f", limit_s=0.2)
+    try:
+        # Enough calls to block all threads of the function.
+        for error in await asyncio.gather(*(outcome_of(hang()) for _ in range(WORKERS_MAX))):
+            assert "took longer" in str(error)
+        with pytest.raises(PluginError, match="is paused"):
+            await hang()
+        assert record.calls == WORKERS_MAX
+        assert await record.call_isolated(HOOK, int, "1", name="other", limit_s=60) == 1
+    finally:
+        go_on.set()
+    assert caplog.text.count(f"is paused plugin=mine hook={HOOK} name=f") == 1
+    assert 0 < record.report()["LeftAlone"][HOOK] <= 600
 
 
 async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> None:
-    """A refusal for this reason could let writes pass a validator unchecked."""
+    """A refusal for this reason would fail writes that a validator accepts."""
     under_way = 0
     most = 0
 
@@ -196,7 +212,7 @@ async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> N
     count = OUTSTANDING_MAX * 4
     async with asyncio.TaskGroup() as group:
         calls = [
-            group.create_task(record.call_isolated(HOOK, check, number, limit_s=10))
+            group.create_task(record.call_isolated(HOOK, check, number, name="f", limit_s=10))
             for number in range(count)
         ]
     assert [call.result() for call in calls] == list(range(count))
@@ -220,7 +236,7 @@ async def test_one_client_cannot_take_all_calls_of_a_plugin(record: PluginRecord
         assert isinstance(await flood[0], Overloaded)
         current_caller.set(("other",))
         assert await record.call_for_client(HOOK, answer, limit_s=60) == "answered"
-        assert await record.call_isolated(HOOK, answer, limit_s=60) == "answered"
+        assert await record.call_isolated(HOOK, answer, name="f", limit_s=60) == "answered"
         assert record.errors == []
         for task in flood:
             task.cancel()
@@ -232,7 +248,10 @@ async def test_waiting_calls_end_when_the_breaker_opens(record: PluginRecord) ->
     try:
         async with asyncio.timeout(10):
             results = await asyncio.gather(
-                *(record.call_isolated(HOOK, go_on.wait, limit_s=0.05) for _ in range(2000)),
+                *(
+                    record.call_isolated(HOOK, go_on.wait, name="f", limit_s=0.05)
+                    for _ in range(2000)
+                ),
                 return_exceptions=True,
             )
     finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import re
@@ -268,7 +269,7 @@ async def test_a_failed_panel_shows_its_error(
         assert "has failed" in (await client.get("/ui/panels/")).text
 
 
-async def test_a_panel_is_suspended_after_repeated_failures() -> None:
+async def test_a_panel_that_raises_is_not_paused() -> None:
     calls = []
 
     def render(request: PanelRequest) -> str:
@@ -276,10 +277,22 @@ async def test_a_panel_is_suspended_after_repeated_failures() -> None:
         raise LookupError("none")
 
     async with ui_agent(broken=Panels(render=render)) as (client, _):
-        for _ in range(record.FAILURES_MAX + 2):
+        for _ in range(10):
+            assert (await client.get("/ui/panels/broken/it")).status_code == 500
+        assert len(calls) == 10
+
+
+async def test_a_panel_is_paused_after_repeated_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("registry.plugins.isolation.PANEL_LIMIT_S", 0.01)
+    monkeypatch.setattr(record, "PAUSE_S", 600)
+
+    async def render(request: PanelRequest) -> None:
+        await asyncio.Event().wait()
+
+    async with ui_agent(broken=Panels(render=render)) as (client, _):
+        for _ in range(record.TIMEOUTS_MAX + 1):
             answer = await client.get("/ui/panels/broken/it")
             assert answer.status_code == 500
-        assert len(calls) == record.FAILURES_MAX
         assert "paused for a while" in answer.text
         assert "paused" in (await client.get("/ui/panels/")).text
 

@@ -9,7 +9,6 @@ import pytest
 
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused, hookimpl
 from registry.plugins import Plugins
-from registry.plugins.record import FAILURES_MAX
 from registry.server.writing.validation import plugin_refusal, public_writes
 from registry.state import base
 from registry.state.base import Command, Refused
@@ -147,7 +146,7 @@ async def test_a_failing_validator_allows_or_refuses_as_configured(
 ) -> None:
     guardian = Guardian(on_failure=on_failure, broken=True)
     plugins.add("mine", guardian)
-    for _ in range(FAILURES_MAX + 3):
+    for _ in range(10):
         refused = await refusal_of(plugins, KvSet(key=b"app/a", value=b"1"))
         if on_failure == "allow":
             assert refused is None
@@ -155,4 +154,4 @@ async def test_a_failing_validator_allows_or_refuses_as_configured(
             assert refused is not None
             assert refused.kind == "forbidden"
             assert refused.reason.startswith("the write could not be validated: plugin mine failed")
-    assert len(guardian.seen) == FAILURES_MAX  # after that, the hook is paused
+    assert len(guardian.seen) == 10
