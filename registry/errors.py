@@ -434,7 +434,7 @@ def escape_bytes(text: str) -> str:
     return text if text.isascii() else text.translate(_BYTE_ESCAPES)
 
 
-def _one_line(text: str) -> str:
+def one_line(text: str) -> str:
     """`text` with control characters escaped, so that user input cannot break the line."""
     if len(text) > _LINE_CHARACTERS_MAX:
         text = f"{text[:_LINE_CHARACTERS_MAX]}…"
@@ -455,7 +455,7 @@ class ConfigError(RegistryError):
         self.field = field
         self.reason = reason
         where = ": ".join(part for part in (file, field) if part)
-        super().__init__(_one_line(f"{where}: {reason}" if where else reason))
+        super().__init__(one_line(f"{where}: {reason}" if where else reason))
 
     @property
     def errors(self) -> Sequence[ConfigError]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,6 +14,7 @@ from msgspec.structs import asdict
 from registry.errors import RegistryError
 from registry.hooks import HttpRoute
 from registry.plugins.record import PluginRecord, timeout_text
+from registry.runtime.exceptions import in_own_task
 from registry.runtime.tasks import run_on
 
 if TYPE_CHECKING:  # the command line uses plugins without loading Starlette
@@ -37,7 +39,7 @@ class Lifespan:
         self._replies: asyncio.Queue[Message] = asyncio.Queue()
 
     async def startup(self) -> None:
-        """Start the application. Raises `RuntimeError` if it reports a failure."""
+        """Start the application. Raises if it reports a failure."""
         state: dict[str, Any] = {}
         self._events, self._replies = asyncio.Queue(), asyncio.Queue()
         self._task = asyncio.get_running_loop().create_task(self._run(state))
@@ -45,7 +47,7 @@ class Lifespan:
         self.state = state
 
     async def shutdown(self) -> None:
-        """Stop the application. Raises `RuntimeError` if it reports a failure."""
+        """Stop the application. Raises if it reports a failure."""
         self.state = None
         if self._task is not None and not self._task.done():
             await self._announce("lifespan.shutdown")
@@ -59,15 +61,18 @@ class Lifespan:
             self._task.cancel()
             raise
         if reply.get("type") == f"{event}.failed":
-            # The message may be a whole traceback. Keep its last line.
-            reason = str(reply.get("message", "")).strip().rpartition("\n")[2]
-            raise RuntimeError(f"{event} failed: {reason}")
+            raise reply["error"] or RuntimeError(f"{event} failed: {reply.get('message', '')}")
 
     async def _run(self, state: dict[str, Any]) -> None:
         scope = {"type": "lifespan", "asgi": {"version": "3.0"}, "state": state}
         replies = self._replies
+
+        async def send(reply: Message) -> None:
+            # Frameworks report a failure while they handle its exception.
+            await replies.put({**reply, "error": sys.exception()})
+
         try:
-            await self._app(scope, self._events.get, replies.put)
+            await in_own_task(partial(self._app, scope, self._events.get, send))
         # By the ASGI specification, an application without lifespan support raises, and is still
         # served.
         except Exception:
@@ -111,7 +116,9 @@ class IsolatedRoute(HttpRoute, frozen=True, kw_only=True, eq=False):
         )
         try:
             async with limit:
-                await self.record.call_for_client(self.hook, run, limit_s=None, waits=self.waits)
+                await self.record.call_for_client(
+                    self.hook, run, limit_s=None, allowed_errors=(RegistryError,), waits=self.waits
+                )
         except TimeoutError as error:
             raise self.record.failed(self.hook, TimeoutError(timeout_text(self.limit_s))) from error
 

@@ -5,12 +5,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import msgspec
 from msgspec.structs import asdict
 
-from registry.errors import PermissionDenied, RegistryError, Rejected, TooLarge, Unavailable
+from registry.errors import PermissionDenied, Rejected, TooLarge, Unavailable
 from registry.hooks import CallHandler, PluginContext
 from registry.plugins.record import PluginRecord
 
@@ -50,21 +51,20 @@ class IsolatedCallHandler(CallHandler, frozen=True, kw_only=True):
         """Return the response. Raises `Rejected`, `PluginError`, `Overloaded`, `Unavailable`."""
         if (context := self.record.context) is None:
             raise Unavailable(f"plugin {self.record.name} is not started on the server")
-        response: bytes = await self.record.call_for_client(
-            self.hook, self._answer, context, request, node, limit_s=ANSWER_LIMIT_S
-        )
+        call = partial(self._answer, context, request, node)
+        try:
+            response: bytes = await self.record.call_for_client(
+                self.hook, call, limit_s=ANSWER_LIMIT_S, allowed_errors=(Rejected,)
+            )
+        except PermissionDenied as error:  # the plugin lacks the permission, not its caller
+            raise self.record.failed(self.hook, error) from error
+        except Rejected as error:
+            raise Rejected(str(error)) from error
         return response
 
     async def _answer(self, context: PluginContext, message: bytes, node: str) -> bytes:
         request = decode_message(message, self.request)
-        try:
-            response = await self.answer(context, request, node)
-        except RegistryError as error:
-            if isinstance(error, Rejected) and not isinstance(error, PermissionDenied):
-                raise Rejected(str(error)) from error
-            # Wrap the error: a `NotLeader` or `Unreachable` would make the caller run the handler
-            # again.
-            raise RuntimeError(f"{type(error).__name__}: {error}") from error
+        response = await self.answer(context, request, node)
         try:
             encoded = encode_message(response)
             decode_message(encoded, self.response)

@@ -264,11 +264,27 @@ class Plugins:
             if kind is None:
                 continue
             if name in given:
-                judged[name] = read_settings(name, kind, given[name])
+                judged[name] = self._read_settings(name, kind, given[name])
             else:
                 with suppress(ConfigError):
-                    judged[name] = read_settings(name, kind, {})
+                    judged[name] = self._read_settings(name, kind, {})
         return judged
+
+    def _read_settings(self, name: str, kind: type[T], given: object) -> T:
+        """Convert settings in the plugin's thread, because their `__post_init__` is its code."""
+        try:
+            settings: T = self._records[name].call_now(
+                "registry_settings",
+                read_settings,
+                name,
+                kind,
+                given,
+                limit_s=COLLECT_LIMIT_S,
+                allowed_errors=(ConfigError,),
+            )
+        except PluginError as error:
+            raise ConfigError(error.reason, field=f"{SETTINGS_KEY}.{name}") from error
+        return settings
 
     def configure(self, settings: Mapping[str, msgspec.Struct]) -> None:
         """Use the settings that `validated_settings` returned.
@@ -631,7 +647,9 @@ class Plugins:
             return joined
 
         try:
-            given = record.call_now(hook, items, limit_s=COLLECT_LIMIT_S)
+            given = record.call_now(
+                hook, items, limit_s=COLLECT_LIMIT_S, allowed_errors=(ConfigError,)
+            )
         except RegistryError as raised:
             record.load_errors[hook] = getattr(raised, "reason", str(raised))
             return []
@@ -672,7 +690,7 @@ class Plugins:
         try:
             plugin = importing.call_now("load", found.load, limit_s=LOAD_LIMIT_S)
         except RegistryError as error:
-            if not importing.errors:
+            if not importing.errors:  # the host has refused a thread
                 importing.failed("load", str(error))
             record = self._record(found.name, found.source, found.version)
             record.errors = importing.errors

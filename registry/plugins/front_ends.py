@@ -10,6 +10,7 @@ from typing import Any
 from registry.errors import RegistryError
 from registry.hooks import FrontEnd, FrontEndServer, PluginContext
 from registry.plugins.record import PluginRecord
+from registry.runtime.exceptions import in_own_task
 
 #: Time limits for a front end to start (or reconfigure), to drain, and to stop.
 START_LIMIT_S, DRAIN_LIMIT_S, STOP_LIMIT_S = 10.0, 5.0, 5.0
@@ -58,7 +59,11 @@ class _Serving:
             self._server = None
             tried.set()
             if server is not None:
-                await server.stop()
+                # As a task, so that its failure is reported also while this one is cancelled.
+                stopping = in_own_task(lambda: server.stop())
+                await asyncio.wait(
+                    (context.tasks.create_task(stopping, name=self._front_end.name),)
+                )
 
 
 class IsolatedFrontEnd(FrontEnd, frozen=True, kw_only=True, eq=False):

@@ -20,6 +20,7 @@ from registry.errors import ConfigError, Overloaded, PluginError, RegistryError
 from registry.hooks import CheckType, WatchHandler
 from registry.plugins.record import PluginRecord
 from registry.plugins.settings import convert_settings
+from registry.runtime.exceptions import in_own_task
 
 #: Time limit for creating one check or watch handler. The first call may import libraries.
 CREATE_LIMIT_S = 10.0
@@ -150,8 +151,12 @@ class Instance:
         """Runs on the plugin's event loop."""
         if ends:
             await asyncio.wait([*map(asyncio.wrap_future, ends)], timeout=CLOSE_WAIT_S)
-        try:
+
+        async def close() -> None:
             if inspect.isawaitable(result := await asyncio.to_thread(made.close)):
                 await result
+
+        try:
+            await in_own_task(close)
         except Exception as error:
             self.record.failed(self.hook, error)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -59,11 +58,12 @@ from registry.plugins.join_providers import isolate_provider
 from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
-from registry.plugins.record import Breaker, NoAnswer, PluginRecord, exception_text, logger
+from registry.plugins.record import Breaker, NoAnswer, PluginRecord, hidden, logger
 from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
+from registry.runtime.exceptions import exception_text
 from registry.values.definitions import CheckDefinition, WatchDefinition
 from registry.values.text.durations import format_duration
 from registry.values.text.quote import quote
@@ -123,7 +123,7 @@ def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> Lo
 
     The opened log is not wrapped, because it is trusted like the core.
     """
-    wrong_settings = (ValueError, OSError)
+    wrong_settings = (ValueError, OSError, RegistryError)
     return replace(
         engine,
         open=partial(record.call, hook, engine.open, limit_s=None, allowed_errors=wrong_settings),
@@ -133,7 +133,9 @@ def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> Lo
 def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) -> DefinitionSource:
     def load(path: Path, text: str) -> Mapping[str, Any]:
         try:
-            value: object = record.call_now(hook, source.load, path, text, limit_s=READ_LIMIT_S)
+            value: object = record.call_now(
+                hook, source.load, path, text, limit_s=READ_LIMIT_S, allowed_errors=(ConfigError,)
+            )
         except PluginError as error:
             raise ConfigError(str(error), file=str(path)) from error
         if not isinstance(value, Mapping):
@@ -230,7 +232,7 @@ class IsolatedRunner:
             return await self._instance.call(
                 method, *arguments, limit_s=None, allowed_errors=(Exception,)
             )
-        except RegistryError:
+        except PluginError:
             raise
         except Exception as error:
             logger.debug("check raised an exception: plugin=%s", self._record.name, exc_info=True)
@@ -269,8 +271,7 @@ class IsolatedHandler:
 
     def __init__(self, instance: Instance, *, sees_secrets: bool = False) -> None:
         self._instance = instance
-        #: The errors whose text is neither logged nor recorded, because it may quote the data.
-        self._withheld = (Exception, SystemExit) if sees_secrets else ()
+        self._redact = hidden if sees_secrets else None
         self._is_calling = False
         self._is_closed = False
 
@@ -278,21 +279,13 @@ class IsolatedHandler:
         self._is_calling = True
         try:
             function = await self._instance.get()
-            await self._call(function, index, data)
+            await self._instance.call(
+                function, index, data, limit_s=HANDLER_LIMIT_S, redact=self._redact
+            )
         finally:
             self._is_calling = False
             if self._is_closed:
                 self.close()
-
-    async def _call(self, *call: Any) -> None:
-        instance = self._instance
-        try:
-            await instance.call(*call, limit_s=HANDLER_LIMIT_S, allowed_errors=self._withheld)
-        except self._withheld as error:
-            *_, (frame, line) = traceback.walk_tb(error.__traceback__)
-            place = f"{type(error).__name__} at {frame.f_code.co_filename}:{line}"
-            reason = f"{place} (its text is not logged, because it may quote a secret)"
-            raise instance.record.failed(instance.hook, reason) from None
 
     def continue_from(self, earlier: IsolatedHandler) -> None:
         """Use the threads of the same watch's earlier handler, and so wait for its hanging call."""
@@ -354,9 +347,7 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
     def refusal(error: RegistryError) -> Exception:
         if isinstance(error, NoAnswer | Overloaded):
             return Unavailable(f"{failed} to answer in time {where}; try again in a few seconds")
-        if not isinstance(error, PluginError):  # the validator raised one of the registry's errors
-            error = record.failed(hook, error)
-        kind = error.reason.partition(":")[0]
+        kind = type(error.__cause__).__name__
         return WriteRefused(f"{failed} with {kind} {where}; {details}", 403)
 
     async def validate(writes: Sequence[KvWrite]) -> None:
@@ -370,9 +361,8 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
                 allowed_errors=(WriteRefused,),
             )
         except RegistryError as error:
-            refused = refusal(error)
             if validator.on_failure == "refuse":
-                raise refused from error
+                raise refusal(error) from error
 
     return IsolatedValidator(
         **asdict(replace(validator, validate=validate)),

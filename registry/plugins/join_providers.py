@@ -47,33 +47,30 @@ def isolate_provider(
     """
 
     def validate(arguments: Mapping[str, str]) -> list[str]:
+        redact = partial(without_credentials, arguments=arguments)
         call = partial(_texts, given.validate, arguments)
-        result = record.call_now(hook, call, limit_s=VALIDATE_LIMIT_S)
-        return [without_credentials(line, arguments) for line in _raised(result)]
+        warnings = record.call_now(
+            hook, call, limit_s=VALIDATE_LIMIT_S, allowed_errors=(DiscoveryFailed,), redact=redact
+        )
+        return [*map(redact, warnings)]
 
     async def discover(arguments: Mapping[str, str]) -> list[str]:
+        redact = partial(without_credentials, arguments=arguments)
         call = partial(_texts, given.discover, arguments)
-        return _raised(await record.call(hook, call, limit_s=DISCOVER_LIMIT_S))
+        addresses: list[str] = await record.call(
+            hook, call, limit_s=DISCOVER_LIMIT_S, allowed_errors=(DiscoveryFailed,), redact=redact
+        )
+        return addresses
 
     return replace(given, validate=validate, discover=discover)
 
 
-def _texts(function: Any, arguments: Mapping[str, str]) -> list[str] | DiscoveryFailed:
-    """Call the plugin. Credentials are removed from its errors, which may quote requests."""
+def _texts(function: Any, arguments: Mapping[str, str]) -> list[str]:
     try:
         result = function(dict(arguments)) or ()
         texts = list(result)
-        if isinstance(result, str) or not all(isinstance(each, str) for each in texts):
-            raise TypeError(f"returned {type(result).__name__}, expected a list of strings")
-    except DiscoveryFailed as error:
-        return DiscoveryFailed(without_credentials(str(error), arguments))
-    except Exception as error:
-        text = without_credentials(f"{type(error).__name__}: {error}", arguments)
-        raise RuntimeError(text) from None
+    except DiscoveryFailed as error:  # its text may quote a request
+        raise DiscoveryFailed(without_credentials(str(error), arguments)) from None
+    if isinstance(result, str) or not all(isinstance(each, str) for each in texts):
+        raise TypeError(f"returned {type(result).__name__}, expected a list of strings")
     return texts
-
-
-def _raised(result: list[str] | DiscoveryFailed) -> list[str]:
-    if isinstance(result, DiscoveryFailed):
-        raise result
-    return result

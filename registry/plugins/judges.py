@@ -6,7 +6,6 @@ import asyncio
 
 from msgspec.structs import replace
 
-from registry.errors import RegistryError
 from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict
 from registry.plugins.fields import struct_error
 from registry.plugins.record import ISOLATED_CALLS_MAX, PluginRecord
@@ -33,13 +32,7 @@ def isolate_judge(given: RolloutJudge, record: PluginRecord, hook: str) -> Rollo
         return found
 
     async def in_plugin(context: PluginContext, step: RolloutStep) -> StepVerdict | None:
-        try:
-            found = await given.judge(context, step)
-        except (RegistryError, asyncio.CancelledError) as error:
-            if (task := asyncio.current_task()) and task.cancelling():
-                raise
-            # Wrap the error, because a `RegistryError` would not be recorded as a failure.
-            raise RuntimeError(f"{type(error).__name__}: {error}") from error
+        found = await given.judge(context, step)
         if found is None:
             return None
         if wrong := struct_error(found, StepVerdict):

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from registry.hooks import LeaderTask, PluginContext
 from registry.plugins.record import PluginRecord
-from registry.plugins.supervisor import wait_or_cancel
+from registry.runtime.exceptions import wait_or_cancel
 from registry.runtime.tasks import run_on
 
 

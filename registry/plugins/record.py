@@ -7,7 +7,7 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -20,8 +20,9 @@ from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import Overloaded, PluginError, RegistryError, Unavailable
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
-from registry.plugins.workers import WorkerPool
+from registry.plugins.workers import Call, WorkerPool
 from registry.redaction import redact_urls
+from registry.runtime.exceptions import exception_text, message_of, result_of, with_message
 from registry.runtime.shares import Budget, current_caller
 from registry.runtime.tasks import is_set_within
 
@@ -222,42 +223,60 @@ class PluginRecord:
         self._count("plugin.task_restarts", hook)
 
     @contextmanager
-    def _recorded(self, hook: str, allowed_errors: _ErrorTypes = ()) -> Iterator[None]:
-        """Count and time one call.
-
-        Errors in `allowed_errors` belong to the hook's contract and are not failures. A
-        `RegistryError` is raised unchanged. All other errors become a `PluginError`.
-        """
+    def _counted(self, hook: str) -> Iterator[None]:
+        """Count and time one call."""
         self.calls += 1
         self._count("plugin.calls", hook)
         begin = time.perf_counter()
         try:
             yield
-        except allowed_errors:
-            raise
-        except RegistryError:
-            raise
-        except (Exception, SystemExit) as error:
-            raise self.failed(hook, error) from error
         finally:
             self.seconds += time.perf_counter() - begin
 
-    def call_now(
-        self, hook: str, function: Callable[..., Any], *arguments: Any, limit_s: float
+    def _result(
+        self,
+        hook: str,
+        call: Call,
+        limit_s: float | None,
+        allowed_errors: _ErrorTypes,
+        redact: Callable[[str], str] | None,
     ) -> Any:
-        """Run a function in a thread of the plugin and block until it ends.
+        """Return the result of a call, or raise its error. A call that still runs has timed out."""
+        if call.cancel() or not call.done():
+            timeout = TimeoutError(timeout_text(limit_s or 0.0))
+            raise self.failed(hook, timeout) from timeout
+        try:
+            return result_of(call)
+        except allowed_errors:
+            raise
+        except Exception as raised:
+            error = with_message(raised, redact(message_of(raised))) if redact else raised
+        raise self.failed(hook, error) from error
 
-        For code without an event loop, or in a thread that may wait. Built-in features run in the
-        calling thread.
+    def call_now(
+        self,
+        hook: str,
+        function: Callable[..., Any],
+        *arguments: Any,
+        limit_s: float,
+        allowed_errors: _ErrorTypes = (),
+        redact: Callable[[str], str] | None = None,
+    ) -> Any:
+        """Like `call`, but it blocks: for code without an event loop, or in a thread that may wait.
+
+        Built-in features run in the calling thread.
         """
-        with self._recorded(hook):
+        with self._counted(hook):
             if self.source == BUILTIN:
-                return function(*arguments)
-            future = self.threads.submit(function, *arguments, pool=self.threads.pool_of(hook))
-            if wait((future,), limit_s).done:
-                return future.result()
-            future.cancel()
-            raise TimeoutError(timeout_text(limit_s))
+                try:
+                    return function(*arguments)
+                except RegistryError:
+                    raise
+                except Exception as error:
+                    raise self.failed(hook, error) from error
+            call = self.threads.submit(function, *arguments, pool=self.threads.pool_of(hook))
+            wait((call,), limit_s)
+            return self._result(hook, call, limit_s, allowed_errors, redact)
 
     async def call(
         self,
@@ -266,6 +285,7 @@ class PluginRecord:
         *arguments: Any,
         limit_s: float | None,
         allowed_errors: _ErrorTypes = (),
+        redact: Callable[[str], str] | None = None,
         waits: bool = False,
         pool: WorkerPool | None = None,
     ) -> Any:
@@ -275,17 +295,30 @@ class PluginRecord:
         returns a coroutine, as a lambda around an async function does, the coroutine then runs on
         the plugin's event loop, with a time limit of its own.
 
+        Whatever the function raises is recorded, and raised as a `PluginError`, except for the
+        `allowed_errors` of the hook's contract. `redact` removes secrets from the message of a
+        failure. Raises `Overloaded` if the plugin has too many calls.
+
         With `limit_s` None, the caller sets the time limit by cancelling. An async function that
         `waits` counts towards `WAITING_MAX` instead of `OUTSTANDING_MAX`. Without `pool`, the call
         shares the worker threads of its hook.
         """
-        with self._recorded(hook, allowed_errors):
+
+        async def result_within(call: Call) -> Any:
+            try:
+                await asyncio.wait((asyncio.wrap_future(call.ended),), timeout=limit_s)
+            except asyncio.CancelledError:
+                call.cancel()
+                raise
+            return self._result(hook, call, limit_s, allowed_errors, redact)
+
+        with self._counted(hook):
             pool = pool or self.threads.pool_of(hook)
             on_loop = partial(self.threads.submit_async, waits=waits, pool=pool)
             submit = on_loop if _is_async(function) else partial(self.threads.submit, pool=pool)
-            result = await _result_within(submit(function, *arguments), limit_s)
+            result = await result_within(submit(function, *arguments))
             if inspect.iscoroutine(result):
-                return await _result_within(on_loop(lambda: result), limit_s)
+                return await result_within(on_loop(lambda: result))
             return result
 
     async def call_for_client(
@@ -293,11 +326,11 @@ class PluginRecord:
         hook: str,
         function: Callable[..., Any],
         *arguments: Any,
-        limit_s: float | None,
         waits: bool = False,
+        **options: Any,
     ) -> Any:
         """Like `call`, for a client's request. Raises `Overloaded` if the client has too many."""
-        call = partial(self.call, hook, function, *arguments, limit_s=limit_s, waits=waits)
+        call = partial(self.call, hook, function, *arguments, waits=waits, **options)
         if waits:
             return await self._waiting.run(current_caller.get(), 1, call)
         # Cancelled requests may still be running. Refuse new requests early enough to leave room
@@ -314,6 +347,7 @@ class PluginRecord:
         name: str,
         limit_s: float,
         allowed_errors: _ErrorTypes = (),
+        redact: Callable[[str], str] | None = None,
         result_error: Callable[[Any], str | None] = lambda result: None,
     ) -> Any:
         """Like `call`, with a circuit breaker and worker threads for this function alone.
@@ -327,7 +361,9 @@ class PluginRecord:
         """
         breaker = self.breaker(hook, name)
         pool = self.threads.pool_of(f"{hook} {name}")
-        call = partial(self.call, hook, limit_s=None, allowed_errors=allowed_errors, pool=pool)
+        call = partial(
+            self.call, hook, limit_s=None, allowed_errors=allowed_errors, redact=redact, pool=pool
+        )
         async with self._slots:
             if not breaker.admit(time.monotonic(), limit_s):
                 raise NoAnswer(self.name, hook, "it keeps timing out and is paused for a while")
@@ -396,18 +432,6 @@ class PluginRecord:
         }
 
 
-async def _result_within(future: Future[Any], limit_s: float | None) -> Any:
-    waiting = asyncio.wrap_future(future)
-    try:
-        # Not asyncio.timeout: it would hide a TimeoutError that the function itself raised.
-        done, _ = await asyncio.wait((waiting,), timeout=limit_s)
-        if done:
-            return waiting.result()
-        raise TimeoutError(timeout_text(limit_s or 0.0))
-    finally:
-        waiting.cancel()
-
-
 def _is_async(function: Any) -> bool:
     method = getattr(function, "__call__", None)  # noqa: B004 - gets the method itself
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(method)
@@ -428,9 +452,9 @@ def _is_calling(frame: FrameType) -> bool:
     return module.partition(".")[0] in _CALLERS
 
 
-def exception_text(error: BaseException) -> str:
-    """Return the type and the message of an exception as one line, without passwords of URLs."""
-    return redact_urls(" ".join(f"{type(error).__name__}: {error}".split()))
+def hidden(message: str) -> str:
+    """The `redact` of a function that receives secrets."""
+    return "(its text is hidden, because it may quote a secret)"
 
 
 def timeout_text(limit_s: float) -> str:

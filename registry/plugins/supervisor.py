@@ -14,6 +14,7 @@ from registry.errors import Unavailable
 from registry.plugins.record import PluginRecord, TaskStatus
 from registry.redaction import MASK
 from registry.runtime.backoff import Backoff
+from registry.runtime.exceptions import in_own_task, result_of
 from registry.runtime.supervisor import RECOVERY_S, current_supervisor
 
 #: The pause before a restart doubles with each failure in a row.
@@ -120,7 +121,11 @@ class PluginSupervisor:
 
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
+        if task.cancelled() and task.cancelling():
+            return
+        try:
+            result_of(task)
+        except Exception as error:
             self._on_agent_loop(self._record.failed, f"task {task.get_name()}", error)
 
     def _on_agent_loop(self, function: Callable[..., object], *arguments: object) -> None:
@@ -129,30 +134,9 @@ class PluginSupervisor:
             self._agent_loop.call_soon_threadsafe(function, *arguments)
 
 
-async def wait_or_cancel(task: asyncio.Task[Any]) -> None:
-    """Wait until the task has ended. If the caller is cancelled, cancel the task and still wait."""
+async def _error_of(function: Callable[[], Awaitable[object]], name: str) -> Exception | None:
     try:
-        await asyncio.wait((task,))
-    except asyncio.CancelledError:
-        task.cancel()
-        await asyncio.wait((task,))
-        raise
-
-
-async def _error_of(function: Callable[[], Awaitable[object]], name: str) -> BaseException | None:
-    """Await the function and return its error. Raises only if this task was cancelled."""
-    # Run the function in its own task, so that it can neither fake nor swallow a cancellation of
-    # this task.
-    attempt = asyncio.get_running_loop().create_task(_attempt(function), name=name)
-    await wait_or_cancel(attempt)
-    if attempt.cancelled():
-        return RuntimeError("the task was cancelled by the plugin")
-    return attempt.result()
-
-
-async def _attempt(function: Callable[[], Awaitable[object]]) -> BaseException | None:
-    try:
-        await function()
-    except (Exception, SystemExit) as error:  # `SystemExit` would end the plugin's event loop
+        await in_own_task(function, name=name)
+    except Exception as error:
         return error
     return None

@@ -16,11 +16,10 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
-from registry.plugins.workers import WorkerPool
+from registry.plugins.workers import Call, WorkerPool
 
 #: Most worker threads per plugin, in all of its pools.
 THREADS_MAX = 1024
@@ -46,7 +45,13 @@ class _PoolOfCall(ThreadPoolExecutor):
         self._fallback = fallback
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        return (_current_pool.get(None) or self._fallback).submit(partial(fn, *args, **kwargs))
+        def run() -> Any:
+            try:
+                return fn(*args, **kwargs)
+            except StopIteration as error:  # Python 3.11 would wait for ever
+                raise RuntimeError("the function raised StopIteration") from error
+
+        return (_current_pool.get(None) or self._fallback).submit(run)
 
 
 class PluginThreads:
@@ -75,7 +80,7 @@ class PluginThreads:
 
     def submit(
         self, function: Callable[..., Any], *arguments: Any, pool: WorkerPool | None = None
-    ) -> Future[Any]:
+    ) -> Call:
         """Run a function in a worker thread. Raises `Overloaded` if too many calls are open."""
         self._admit()
         try:
@@ -100,7 +105,7 @@ class PluginThreads:
         *arguments: Any,
         waits: bool = False,
         pool: WorkerPool | None = None,
-    ) -> Future[Any]:
+    ) -> Call:
         """Call a function on the plugin's event loop, and await its result if it is awaitable.
 
         Cancelling the future cancels the call. Raises `Overloaded` like `submit`. With `waits`, the
@@ -117,8 +122,7 @@ class PluginThreads:
             self._tasks.add(task)  # the event loop keeps only weak references to tasks
             task.add_done_callback(self._tasks.discard)
             task.add_done_callback(lambda _: self._ended(waits))
-            task.add_done_callback(lambda _: future.ended.set_result(None))
-            task.add_done_callback(lambda task: self._hand_over(task, future))
+            task.add_done_callback(lambda task: _hand_over(task, future))
             future.add_done_callback(lambda _: pass_on_cancellation(task))
 
         def pass_on_cancellation(task: asyncio.Task[Any]) -> None:
@@ -150,12 +154,14 @@ class PluginThreads:
     def begin_close(self) -> threading.Thread | None:
         """Tell the threads to end. Returns the thread of the event loop, which can be joined."""
         with self._lock:
-            loop, thread, self._loop = self._loop, self._loop_thread, None
+            loop, self._loop = self._loop, None
+            thread, self._loop_thread = self._loop_thread, None
         for pool in list(self._pools.values()):
             pool.end_idle_workers()
         if loop is None:
             return None
-        loop.call_soon_threadsafe(loop.stop)
+        with suppress(RuntimeError):  # the loop has ended meanwhile
+            loop.call_soon_threadsafe(loop.stop)
         return thread
 
     def _admit(self, waits: bool = False) -> None:
@@ -175,30 +181,25 @@ class PluginThreads:
         else:
             self.outstanding += calls
 
-    def _hand_over(self, task: asyncio.Task[Any], future: Future[Any]) -> None:
-        if not future.set_running_or_notify_cancel():
-            return  # the caller has cancelled
-        if task.cancelled():
-            future.set_exception(RuntimeError("the call was cancelled by the plugin itself"))
-        elif (error := task.exception()) is not None:
-            future.set_exception(error)
-        else:
-            future.set_result(task.result())
-
     def _serve(self, started: Future[asyncio.AbstractEventLoop]) -> None:
         with asyncio.Runner() as runner:
             loop = runner.get_loop()
             loop.set_default_executor(_PoolOfCall(self.pool_of()))
             loop.call_soon(started.set_result, loop)
-            loop.run_forever()
+            # Only `begin_close` ends the loop. The plugin could stop it too, with `loop.stop()` or
+            # with `sys.exit()` in one of its tasks, which then has that exception as its result.
+            while self._loop_thread is threading.current_thread():
+                with suppress(SystemExit, KeyboardInterrupt):
+                    loop.run_forever()
             if cleanups := [asyncio.wrap_future(each, loop=loop) for each in list(self._cleanups)]:
                 runner.run(asyncio.wait(cleanups, timeout=CLOSE_LIMIT_S / 2))
 
 
 async def _awaited(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-    try:
-        result = function(*arguments)
-        return await result if inspect.isawaitable(result) else result
-    except (SystemExit, KeyboardInterrupt) as wish:
-        # Convert the exception, which would otherwise end the plugin's event loop.
-        raise RuntimeError(f"{type(wish).__name__}: {wish}") from wish
+    result = function(*arguments)
+    return await result if inspect.isawaitable(result) else result
+
+
+def _hand_over(task: asyncio.Task[Any], call: Call) -> None:
+    call.complete(task.result)
+    call.ended.set_result(None)

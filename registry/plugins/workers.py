@@ -33,6 +33,17 @@ class Call(Future[Any]):
         self.is_abandoned = self.is_abandoned or not self.done()
         return super().cancel()
 
+    def complete(self, function: Callable[[], Any]) -> None:
+        """Unless the call is cancelled, run a function, and keep its result or what it raises."""
+        if not self.set_running_or_notify_cancel():
+            return
+        try:
+            result = function()
+        except BaseException as error:
+            self.set_exception(error)
+        else:
+            self.set_result(result)
+
 
 class WorkerPool:
     """Starts threads when they are needed, and knows its open calls. For any thread.
@@ -99,7 +110,7 @@ class WorkerPool:
     def _work(self) -> None:
         while job := self._next_job():
             call, function = job
-            _run(call, function)
+            call.complete(function)
             with self._changed:
                 self.busy -= 1
             call.ended.set_result(None)
@@ -116,14 +127,3 @@ class WorkerPool:
             self.busy += 1
             call = next(iter(self._queued))
             return call, self._queued.pop(call)
-
-
-def _run(call: Call, function: Callable[[], Any]) -> None:
-    if not call.set_running_or_notify_cancel():
-        return
-    try:
-        result = function()
-    except BaseException as error:
-        call.set_exception(error)
-    else:
-        call.set_result(result)

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from registry.errors import LocalProtocolError, RegistryError, Rejected, RemoteProtocolError
 from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
+from registry.runtime.exceptions import in_own_task
 from registry.runtime.listener import Accepted
 from registry.runtime.shares import (
     Budget,
@@ -235,7 +236,7 @@ class ForeignConnection:
                 asyncio.timeout(self._session.settings.handshake_timeout_s) as self._limit,
                 task_group() as group,  # unwraps an exception group into a single error
             ):
-                group.create_task(serve())
+                group.create_task(in_own_task(serve))
             if self._is_established:
                 await self._linger()
         except (Rejected, RemoteProtocolError) as error:

@@ -25,6 +25,7 @@ from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
 from registry.http.responses.errors import to_response
 from registry.http.responses.formatting import encode_head
 from registry.plugin_api import RelayedRequest, RelayedResponse
+from registry.runtime.exceptions import in_own_task
 from registry.runtime.pacing.pacer import Pacer
 from registry.runtime.shares import Budget, caller_at, current_caller
 from registry.runtime.tasks import run_on
@@ -153,7 +154,7 @@ class PipelineRelay(msgspec.Struct, frozen=True):
 
 
 async def _next_part(parts: AsyncIterator[bytes]) -> bytes | None:
-    return await anext(parts, None)
+    return await in_own_task(lambda: anext(parts, None))  # this runs a plugin's code
 
 
 def _finished(response: ApiResponse) -> ApiResponse:

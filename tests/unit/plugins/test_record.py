@@ -101,15 +101,9 @@ async def test_an_exit_in_a_worker_thread_does_not_end_the_agent(record: PluginR
         await record.call(HOOK, sys.exit, 3, limit_s=5)
 
 
-async def test_errors_in_passes_are_not_failures(record: PluginRecord) -> None:
+async def test_allowed_errors_are_not_failures(record: PluginRecord) -> None:
     with pytest.raises(LookupError, match="nobody"):
         await record.call(HOOK, fail, limit_s=5, allowed_errors=(LookupError,))
-
-    def overloaded() -> None:
-        raise Overloaded("ours")
-
-    with pytest.raises(Overloaded, match="ours"):
-        await record.call(HOOK, overloaded, limit_s=5)
     assert record.report()["Errors"] == []
 
 

@@ -55,10 +55,10 @@ def raising(*errors: BaseException) -> Callable[[], Awaitable[None]]:
     ("error", "reason"),
     [
         (LookupError("no such key"), "LookupError: no such key"),
-        (SystemExit(3), "SystemExit: 3"),
-        (asyncio.CancelledError(), "RuntimeError: the task was cancelled by the plugin"),
+        (BaseException(3), "BaseException: 3"),
+        (asyncio.CancelledError(), "CancelledError"),
     ],
-    ids=["exception", "exit", "cancelled-from-within"],
+    ids=["exception", "base", "cancelled-from-within"],
 )
 async def test_a_failed_task_starts_again_until_it_returns(
     record: PluginRecord,

@@ -109,27 +109,6 @@ def test_cancelling_reaches_the_coroutine(threads: PluginThreads) -> None:
         call.result(5)
 
 
-def test_system_exit_ends_neither_the_loop_nor_a_worker(threads: PluginThreads) -> None:
-    async def leave() -> None:
-        raise SystemExit(3)
-
-    with pytest.raises(RuntimeError, match="SystemExit: 3"):
-        threads.submit_async(leave).result(5)
-
-    async def five() -> int:
-        return 5
-
-    assert threads.submit_async(five).result(5) == 5
-
-
-def test_a_coroutine_that_cancels_itself_is_a_failure(threads: PluginThreads) -> None:
-    async def give_up() -> None:
-        raise asyncio.CancelledError
-
-    with pytest.raises(RuntimeError, match="cancelled by the plugin itself"):
-        threads.submit_async(give_up).result(5)
-
-
 def test_closing_ends_the_threads() -> None:
     threads = PluginThreads("closing")
 

@@ -236,7 +236,7 @@ async def gone(request: PanelRequest) -> str:
     ("render", "reason"),
     [
         (raises, "LookupError: no &lt;b&gt;table&lt;/b&gt;"),
-        (gone, "RuntimeError: SystemExit: 3"),
+        (gone, "SystemExit: 3"),
         (lambda request: time.sleep(1), "took longer than 0.1 s"),
         (lambda request: None, "returned NoneType, expected text"),
         (lambda request: b"<p>", "returned bytes, expected text"),

@@ -21,7 +21,7 @@ export const t = words(
     hooks: "Adds",
     settings: "Settings",
     lastErrors: "Errors",
-    aloneAbout: "{hook} failed too often. Retrying in {seconds} s.",
+    aloneAbout: "{hook} keeps timing out. Retrying in {seconds} s.",
     restartAbout: "{hook} takes effect after the agent restarts.",
   },
   {
