@@ -8,6 +8,7 @@ import json
 import re
 import ssl
 import subprocess
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -23,6 +24,7 @@ import yaml
 from cryptography import x509
 
 import registry
+from registry.cli.container import command_line
 from registry.config.flags import parse_agent_flags
 from registry.config.loading import examine_flags
 from registry.config.protections import Protections, lost_protections
@@ -271,22 +273,53 @@ def test_a_rollback_does_not_bring_a_replaced_token_back(release: Release) -> No
         assert release.secrets()["registry-secrets"]["dns-token"] == "replaced"
 
 
-def test_values_turn_protections_off_explicitly(release: Release, tmp_path: Path) -> None:
-    def protections(*settings: str) -> Iterator[Protections]:
-        rendered = release.helm("template", "--set=secrets.generateOffline=true", *settings)
-        for each in objects_in(rendered):
-            if each["kind"] in ("StatefulSet", "DaemonSet"):
-                files = each["spec"]["template"]["metadata"]["annotations"]["config/10-chart.json"]
-                (tmp_path / "chart.json").write_text(files)
-                flags = parse_agent_flags([f"-config-file={tmp_path}/chart.json"])
-                yield examine_flags(flags).loaded.protections
+OPEN = "acl.enabled=false,tls.enabled=false"
 
-    clients = "--set=client.enabled=true"
-    secured = list(protections(clients))
-    opened = protections(clients, "--set=acl.enabled=false,tls.enabled=false")
+
+def protections(release: Release, values: str, mounted: dict[str, str]) -> list[Protections]:
+    """Return the protections of a server and a client agent, with further files by their path."""
+    settings = f"--set=secrets.generateOffline=true,client.enabled=true,{values}"
+    objects = objects_in(release.helm("template", settings))
+    found = []
+    for each in objects:
+        if each["kind"] not in ("StatefulSet", "DaemonSet"):
+            continue
+        template = each["spec"]["template"]
+        (container,) = template["spec"]["containers"]
+        environment = {it["name"]: it.get("value", "") for it in container["env"]}
+        words = command_line(container["args"], environment)
+        directories = [it.partition("=")[2] for it in words if it.startswith("-config-dir=")]
+        mounts = {it["mountPath"]: it["name"] for it in container["volumeMounts"]}
+        volumes = {it["name"]: it for it in template["spec"]["volumes"]}
+        root = tempfile.mkdtemp(dir=release.directory)
+        for directory in directories:
+            Path(root + directory).mkdir(parents=True)
+            if "emptyDir" not in (volume := volumes[mounts[directory]]):
+                for name, text in files_of(volume, template, by_name(objects)).items():
+                    Path(root + directory, name).write_text(text)
+        for path, text in mounted.items():
+            Path(root + path).write_text(text)
+        flags = parse_agent_flags([f"-config-dir={root}{it}" for it in directories])
+        found.append(examine_flags(flags).loaded.protections)
+    return found
+
+
+def test_values_turn_protections_off_explicitly(release: Release) -> None:
+    secured = protections(release, "acl.enabled=true", {})
     assert [len(each.turned_on()) for each in secured] == [5, 5]
-    for old, new in zip(secured, opened, strict=True):
+    for old, new in zip(secured, protections(release, OPEN, {}), strict=True):
         assert (new.turned_on(), lost_protections(old, new)) == ([], [])
+
+
+@pytest.mark.parametrize("path", ["/consul/config/0.hcl", "/etc/registry/config/0.hcl"])
+def test_a_mounted_file_overrides_only_an_off_of_the_values(release: Release, path: str) -> None:
+    on = protections(release, OPEN, {path: "acl { enabled = true }\nverify_outgoing = true"})
+    keys = ["acl.enabled", "tls.internal_rpc.verify_outgoing"]
+    assert [each.turned_on() for each in on] == [keys, keys]
+    for old, unmounted in zip(on, protections(release, OPEN, {}), strict=True):
+        assert lost_protections(old, unmounted) == keys
+    off = protections(release, "tls.enabled=false", {path: "acl { enabled = false }"})
+    assert ["acl.enabled" in each.turned_on() for each in off] == [True, True]
 
 
 def test_only_the_number_of_servers_reaches_a_running_pod(release: Release) -> None:

@@ -15,11 +15,8 @@ From a ConfigMap, a running agent would get the keys of the next version, and co
   "auto_reload_config" true
   "ports" (dict "serf_wan" -1)
 -}}
-{{- /* An agent that has run with a protection needs an explicit "off" to start without it. */ -}}
 {{- if $values.acl.enabled -}}
   {{- $_ := set $config "acl" (dict "enabled" true "default_policy" "deny") -}}
-{{- else -}}
-  {{- $_ := set $config "acl" (dict "enabled" false) -}}
 {{- end -}}
 {{- if $values.tls.enabled -}}
   {{- /* HTTPS needs no client certificate: the kubelet has none, and tokens identify callers. */ -}}
@@ -32,11 +29,6 @@ From a ConfigMap, a running agent would get the keys of the next version, and co
   -}}
   {{- $_ := set $config.ports "https" 8501 -}}
   {{- $_ := set $config "addresses" (dict "http" "127.0.0.1") -}}
-{{- else -}}
-  {{- /* In `defaults`, so that each way to turn on TLS in extraConfig overrides it. */ -}}
-  {{- $_ := set $config "tls" (dict
-    "defaults" (dict "verify_incoming" false "verify_outgoing" false "verify_server_hostname" false))
-  -}}
 {{- end -}}
 {{- if eq $role "server" -}}
   {{- $config = merge $config (include "registry.serverConfig" $ | fromYaml) -}}
@@ -47,6 +39,24 @@ From a ConfigMap, a running agent would get the keys of the next version, and co
 20-extra.json: |
   {{- toPrettyJson . | nindent 2 }}
 {{- end }}
+{{- end }}
+
+{{/*
+The protections that the values turn off, or nothing. An agent that has run with a protection needs
+an explicit "off" to start without it. The agent reads this file first, so any other file overrides it.
+*/}}
+{{- define "registry.off" -}}
+{{- $values := (first .).Values }}{{ $off := dict -}}
+{{- if not $values.acl.enabled -}}
+  {{- $_ := set $off "acl" (dict "enabled" false) -}}
+{{- end -}}
+{{- if not $values.tls.enabled -}}
+  {{- /* In `defaults`, so that each way to turn on TLS overrides it. */ -}}
+  {{- $_ := set $off "tls" (dict
+    "defaults" (dict "verify_incoming" false "verify_outgoing" false "verify_server_hostname" false))
+  -}}
+{{- end -}}
+{{- with $off }}{{ toPrettyJson . }}{{ end -}}
 {{- end }}
 
 {{- define "registry.serverConfig" -}}
@@ -89,6 +99,9 @@ annotations:
   {{- $ours := dict "kubectl.kubernetes.io/default-container" "registry" }}
   {{- range $file, $text := include "registry.config" . | fromYaml }}
   {{- $_ := set $ours (printf "config/%s" $file) $text }}
+  {{- end }}
+  {{- with include "registry.off" . }}
+  {{- $_ := set $ours "config/off.json" . }}
   {{- end }}
   {{- merge $ours $own.podAnnotations | toYaml | nindent 2 }}
 {{- end }}
@@ -144,6 +157,9 @@ name: registry
 {{ include "registry.containerDefaults" $ }}
 args:
   - agent
+  {{- if include "registry.off" . }}
+  - -config-dir=/consul/config
+  {{- end }}
   - -config-dir=/etc/registry/config
   {{- /* For the preStop hook. */}}
   - -pid-file=/tmp/agent.pid
@@ -155,6 +171,10 @@ args:
   - -client=127.0.0.1 $(POD_IP)
 env:
   - {name: HOME, value: /tmp}
+  {{- if include "registry.off" . }}
+  {{- /* The entrypoint puts this directory before those in `args`, in place of /consul/config. */}}
+  - {name: CONSUL_CONFIG_DIR, value: /etc/registry/off}
+  {{- end }}
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -190,6 +210,9 @@ volumeMounts:
   - {name: local-config, mountPath: /consul/config}
   - {name: tmp, mountPath: /tmp}
   - {name: config, mountPath: /etc/registry/config, readOnly: true}
+  {{- if include "registry.off" . }}
+  - {name: protections-off, mountPath: /etc/registry/off, readOnly: true}
+  {{- end }}
   {{- if $values.tls.enabled }}
   - {name: tls, mountPath: /etc/registry/tls, readOnly: true}
   {{- end }}
@@ -234,6 +257,11 @@ volumeMounts:
           name: {{ include "registry.name" $ }}-server
           items: [{key: 15-size.json, path: 15-size.json}]
       {{- end }}
+{{- if include "registry.off" . }}
+- name: protections-off
+  downwardAPI:
+    items: [{path: off.json, fieldRef: {fieldPath: "metadata.annotations['config/off.json']"}}]
+{{- end }}
 {{- if $values.tls.enabled }}
 - name: tls
   secret:
