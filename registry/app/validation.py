@@ -155,8 +155,7 @@ def _examine_protections(examination: Examination, omits_files: bool) -> list[Fi
     if not is_finalized:
         return []
     stored = stored_protections(loaded.config)
-    written = loaded.protections.written | stored.of_flags
-    lost = lost_protections(stored, replace(loaded.protections, written=written))
+    lost = lost_protections(stored, loaded.protections.with_flags_of(stored))
     if lost and not omits_files:
         errors.add(protections_error(lost))
         return []

@@ -47,7 +47,13 @@ from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load, load_hcl, load_json
 from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
-from registry.config.protections import Protections, count_offs, overruled_warnings, protection_keys
+from registry.config.protections import (
+    Protections,
+    blocked_lists,
+    count_offs,
+    overruled_warnings,
+    protection_keys,
+)
 from registry.config.rules import validate_host
 from registry.config.skipped_files import files_without_plugin, unread_definitions
 from registry.config.tls import certificate_paths
@@ -164,7 +170,6 @@ def examine_sources(
     """Like `examine_flags`, for the result of `read_sources`. Adds to `errors`."""
     sources = [each for each in sources if each.content not in (Content.EMPTY, Content.UNREADABLE)]
     values = _merged_values(sources)
-    of_flags = _merged_values([each for each in sources if each.name in (_HCL, COMMAND_LINE)])
     config = overlaid(AgentConfig(), values)
     warnings = list[str | Finding]()
     is_finalized = False
@@ -208,12 +213,24 @@ def examine_sources(
         keys_text=_keys_text(sources),
         watched=flags.paths if values.get("auto_reload_config", True) else (),
         certificates=_certificate_versions(config) if is_finalized else {},
-        protections=Protections(
-            protection_keys(values), protection_keys(of_flags), count_offs(written_by)
-        ),
+        protections=_protections(sources, values, count_offs(written_by)),
     )
     loaded = read_definitions(loaded, sources, errors, plugins)
     return Examination(loaded, sources, errors, is_finalized)
+
+
+def _protections(
+    sources: Sequence[ConfigSource], values: dict[str, Any], offs: dict[str, int]
+) -> Protections:
+    flags = [each for each in sources if each.name in (_HCL, COMMAND_LINE)]
+    files = [each for each in sources if each.name not in (_HCL, COMMAND_LINE)]
+    return Protections(
+        written=protection_keys(values),
+        of_flags=protection_keys(_merged_values(flags)),
+        offs=offs,
+        blocked_by_files=blocked_lists(each.decoded.values for each in files),
+        blocked_by_flags=blocked_lists(each.decoded.values for each in flags),
+    )
 
 
 def has_same_settings(loaded: LoadedConfig, sources: Sequence[ConfigSource]) -> bool:

@@ -8,10 +8,12 @@ Source: operations.md, "Turn off a protection".
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.config.merging import flattened, merged, nested
 from registry.errors import ConfigError
@@ -21,6 +23,8 @@ T = TypeVar("T")
 _ACL: Final = "acl.enabled"
 _DENY: Final = "acl.default_policy"
 _WRITERS: Final = "http_config.allow_write_http_from"
+_BLOCKED: Final = "http_config.block_endpoints"
+_HTTP_PORT: Final = "ports.http"  # the protection is that the port is closed
 _OUTGOING: Final = "tls.internal_rpc.verify_outgoing"
 _HOSTNAME: Final = "tls.internal_rpc.verify_server_hostname"
 
@@ -29,15 +33,17 @@ _GENERAL: Final = {
     _ACL: _ACL,
     _DENY: _ACL,
     _WRITERS: _WRITERS,
+    _BLOCKED: _BLOCKED,
+    _HTTP_PORT: _HTTP_PORT,
     "tls.internal_rpc.verify_incoming": "tls.defaults.verify_incoming",
     _OUTGOING: "tls.defaults.verify_outgoing",
     _HOSTNAME: "tls.defaults.verify_server_hostname",
     "tls.https.verify_incoming": "tls.defaults.verify_incoming",
 }
 #: The protections that a reload does not change.
-_UNTIL_RESTART: Final = (_ACL, _DENY, _WRITERS)
+_UNTIL_RESTART: Final = (_ACL, _DENY, _WRITERS, _BLOCKED, _HTTP_PORT)
 #: How HCL writes "off", where that is not `false`.
-_OFF: Final = {_DENY: '"allow"', _WRITERS: "[]"}
+_OFF: Final = {_DENY: '"allow"', _WRITERS: "[]", _BLOCKED: "[]", _HTTP_PORT: "8500"}
 
 
 class Protections(msgspec.Struct, frozen=True):
@@ -49,6 +55,10 @@ class Protections(msgspec.Struct, frozen=True):
     of_flags: dict[str, bool] = {}
     #: How many sources turn each key off, also if another source overrides them.
     offs: dict[str, int] = {}
+    #: The list of `block_endpoints` of each file that blocks something.
+    blocked_by_files: list[list[str]] = []
+    #: The same for the flags.
+    blocked_by_flags: list[list[str]] = []
 
     def turned_on(self) -> list[str]:
         """Return the keys of the protections that are on."""
@@ -63,7 +73,12 @@ class Protections(msgspec.Struct, frozen=True):
     def after_reload(self, new: Protections) -> Protections:
         """Return what is in force after a reload, which changes only the keys of TLS."""
         written = _reloaded(self.written, new.written)
-        return Protections(written, self.of_flags, _reloaded(self.offs, new.offs))
+        return replace(self, written=written, offs=_reloaded(self.offs, new.offs))
+
+    def with_flags_of(self, other: Protections) -> Protections:
+        """Return the protections of these files together with the flags of `other`."""
+        written = self.written | other.of_flags
+        return replace(self, written=written, blocked_by_flags=other.blocked_by_flags)
 
 
 def _reloaded(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
@@ -75,7 +90,16 @@ def protection_keys(values: Mapping[str, Any]) -> dict[str, bool]:
     """Return `Protections.written` for merged keys that have their current names."""
     leaves = flattened(values)
     keys = (key for key in (*_GENERAL, *_GENERAL.values()) if key in leaves)
-    return {key: bool(leaves[key]) and leaves[key] != "allow" for key in keys}
+    return {key: _means_on(key, leaves[key]) for key in keys}
+
+
+def _means_on(key: str, value: Any) -> bool:
+    return bool(value <= 0 if key == _HTTP_PORT else value and value != "allow")
+
+
+def blocked_lists(sources: Iterable[Mapping[str, Any]]) -> list[list[str]]:
+    """Return `block_endpoints` from the keys of each source, without the empty lists."""
+    return [list(found) for values in sources if (found := flattened(values).get(_BLOCKED))]
 
 
 def count_offs(written_by: Mapping[str, Mapping[str, bool]]) -> dict[str, int]:
@@ -91,8 +115,9 @@ def overruled_warnings(written_by: Mapping[str, Mapping[str, bool]]) -> Iterator
     for key in dict.fromkeys(key for keys in written_by.values() for key in keys):
         *earlier, last = (name for name, keys in written_by.items() if key in keys)
         on = [name for name in earlier if written_by[name][key]]
-        if on and not written_by[last][key] and key != _WRITERS:  # lists are joined
-            yield f"{key} is off, although {on[-1]} turns it on: {last} comes later, and wins"
+        if on and not written_by[last][key] and key not in (_WRITERS, _BLOCKED):  # lists are joined
+            state, change = ("open", "closes it") if key == _HTTP_PORT else ("off", "turns it on")
+            yield f"{key} is {state}, although {on[-1]} {change}: {last} comes later, and wins"
 
 
 def lost_protections(old: Protections, new: Protections) -> list[str]:
@@ -100,17 +125,26 @@ def lost_protections(old: Protections, new: Protections) -> list[str]:
 
     def is_newly_off(key: str) -> bool:
         # An "off" that the protection has overridden so far is no decision to end it.
-        return new.written.get(key) is False and new.offs.get(key, 0) > old.offs.get(key, 0)
+        is_off = new.written.get(key) is False or key == _BLOCKED  # other lists may remain
+        return is_off and new.offs.get(key, 0) > old.offs.get(key, 0)
 
     def is_turned_off(key: str) -> bool:
         return is_newly_off(key) or is_newly_off(_GENERAL[key])
 
-    kept = new.turned_on()
+    kept = [key for key in new.turned_on() if key != _BLOCKED or not _lacks_a_list(old, new)]
     if _HOSTNAME in kept:
         kept.append(_OUTGOING)  # it is implied
     if _ACL not in kept:
         kept.append(_DENY)  # it ends together with access control
     return [key for key in old.turned_on() if key not in kept and not is_turned_off(key)]
+
+
+def _lacks_a_list(old: Protections, new: Protections) -> bool:
+    """Whether a whole list of `block_endpoints` is gone, and the others do not block its paths."""
+    before, now = ([*each.blocked_by_files, *each.blocked_by_flags] for each in (old, new))
+    prefixes = tuple(chain.from_iterable(now))
+    is_covered = all(path.startswith(prefixes) for path in chain.from_iterable(before))
+    return len(now) < len(before) and not is_covered
 
 
 def protections_error(lost: Sequence[str]) -> ConfigError:

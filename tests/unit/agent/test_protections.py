@@ -14,6 +14,7 @@ from registry.app.validation import validate_paths
 from registry.config.data_dir import HANDED_BACK_FILE
 from registry.errors import ConfigError
 from registry.testing.in_process import agent_in_process
+from registry.testing.ports import free_ports
 from support.access.authorities import FileAuthority
 from support.access.guarded import ROOT, Guarded
 
@@ -22,6 +23,9 @@ SERVER = ("-server", "-bootstrap")
 ACL = "acl { enabled = true }\n"
 DENY = 'acl_default_policy = "deny"\n'
 WRITERS = 'http_config { allow_write_http_from = ["10.0.0.0/8"] }'
+BLOCK = 'http_config { block_endpoints = ["/v1/snapshot"] }'
+CLOSED = "ports { http = -1 }"
+BLOCKED = "http_config.block_endpoints"
 RPC_INCOMING = "tls.internal_rpc.verify_incoming"
 HTTPS_INCOMING = "tls.https.verify_incoming"
 
@@ -79,6 +83,8 @@ def host(tmp_path: Path) -> Host:
         ('acl_datacenter = "dc1"', "", ["acl.enabled"]),
         (WRITERS, "", ["http_config.allow_write_http_from"]),
         (WRITERS, WRITERS.replace("10.", "11."), []),
+        (BLOCK, "", [BLOCKED]),
+        (BLOCK, BLOCK.replace("snapshot", "kv"), []),
         (DENY, "", []),  # without access control, it was never in force
         ("verify_incoming = true", "", [RPC_INCOMING, HTTPS_INCOMING]),
         ("verify_incoming = true", "verify_incoming_rpc = true", [HTTPS_INCOMING]),
@@ -120,6 +126,7 @@ async def test_a_start_needs_each_protection_or_the_line_of_the_error(
     [
         (ACL, "acl { enabled = false }"),
         (WRITERS, "http_config { allow_write_http_from = [] }"),
+        (BLOCK, "http_config { block_endpoints = [] }"),
         ("verify_incoming_rpc = true", "verify_incoming_rpc = false"),
     ],
 )
@@ -143,6 +150,70 @@ def test_a_forgotten_file_that_turns_a_protection_off_is_named(
     (host.files / name).write_text("acl { enabled = false }")
     found = str(validate_paths([host.files]).findings)
     assert (f"protections.hcl turns it on: {host.files / name} comes" in found) == is_overruled
+
+
+async def test_each_list_of_blocked_endpoints_counts(host: Host) -> None:
+    (other := host.files / "other.hcl").write_text(BLOCK.replace("snapshot", "kv"))
+    host.write(BLOCK)
+    assert not await host.refusals()
+    host.write("")
+    refusals = await host.refusals()
+    assert list(refusals) == [BLOCKED]
+    host.write(refusals[BLOCKED].rpartition(": ")[2])
+    assert not await host.refusals()
+
+    host.write(BLOCK)
+    assert not await host.refusals()
+    other.unlink()
+    host.write(BLOCK.replace('"]', '", "/v1/kv"]'))  # both lists in one file
+    assert not await host.refusals()
+
+    assert not await host.refusals(f"-hcl={BLOCK.replace('snapshot', 'txn')}")
+    assert not validate_paths([host.files]).errors.found
+    with pytest.raises(ConfigError, match=BLOCKED):
+        async with host.agent():
+            pass
+
+
+@pytest.mark.parametrize("closed", [CLOSED, "ports { http = 0 }"])
+async def test_a_closed_http_port_opens_only_by_a_setting(host: Host, closed: str) -> None:
+    # Only the host's files and the flag set `ports.http`.
+    names = ("http", "https", "dns", "serf_lan", "serf_wan", "server")
+    ports = dict(zip(names, free_ports(len(names)), strict=True))
+    http = ports.pop("http")
+
+    async def start(*arguments: str) -> None:
+        arguments = (*arguments, f"-config-dir={host.files}")
+        async with agent_in_process(arguments=arguments, config={"ports": ports}):
+            pass
+
+    host.write(closed)
+    await start()
+    host.write("")
+    (error,) = validate_paths([host.files]).errors.found
+    assert error.reason.endswith("ports { http = 8500 }")
+    with pytest.raises(ConfigError, match=r"ports\.http: this agent has run with this protection"):
+        await start()
+    await start(f"-http-port={http}")
+    assert not validate_paths([host.files]).errors.found
+
+
+def test_a_forgotten_file_that_opens_the_http_port_is_named(host: Host) -> None:
+    host.write(CLOSED)
+    (host.files / "z.hcl").write_text("ports { http = 8500 }")
+    assert "ports.http is open, although" in str(validate_paths([host.files]).findings)
+
+
+async def test_a_reload_does_not_end_blocked_endpoints(host: Host) -> None:
+    host.write(BLOCK)
+    async with host.agent() as agent:
+        host.write("")
+        assert BLOCKED in (await agent.send(RELOAD)).text
+        host.write("http_config { block_endpoints = [] }")
+        await agent.ok(RELOAD)
+        assert await agent.status("GET snapshot") == 403
+    host.write("")
+    assert list(await host.refusals()) == [BLOCKED]
 
 
 async def test_a_reload_is_refused_and_status_says_so(host: Host) -> None:
