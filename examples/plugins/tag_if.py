@@ -7,6 +7,9 @@ With this file, `primary.db.service.consul` names the Redis server that is the p
 
 The check passes with any exit status, because a replica is healthy too. So give the service a
 second check for its health. The service must come from a file, which stays its owner.
+
+With this plugin, `registry validate` runs the commands in the files too. So do not give the plugin
+to a pipeline that validates pull requests: their authors could run any command there.
 """
 
 import asyncio
@@ -43,7 +46,7 @@ class Settings(msgspec.Struct):
 
 def add_tags(definition: dict[str, Any], source: str) -> dict[str, Any]:
     """Run the commands here too, so that the tag is right as soon as the agent starts."""
-    if source != "file":  # a caller of the HTTP API must not run commands
+    if source != "file":  # only the tags of a file's service can follow the check
         return definition
     rules = (Settings(**it["tag_if"]) for it in definition.get("Checks", []) if "tag_if" in it)
     tags = [each.tag for each in rules if each.applies()]

@@ -28,12 +28,13 @@ class CheckResult(msgspec.Struct, frozen=True):
 class CheckTarget(msgspec.Struct, frozen=True, kw_only=True):
     """What a check should reach, and how long it may take.
 
-    `address` and `port` are those that clients get for the check's service. If the service has no
-    address, `address` is the node's. A check of the node has the port 0. `timeout_s` is the time
-    limit of one run in seconds: pass it to your driver.
+    `address` and `port` are those of the check's service. If the service has no address, `address`
+    is the node's. A check of the node has the port 0. `timeout_s` is the time limit of one run in
+    seconds: pass it to your driver.
 
-    Whoever may register the service chooses `address`, even if the check comes from a file. So
-    never pass it to a shell.
+    A check from a file gets the address and port that a file gives the service. If no file defines
+    the service, it gets the node's address and the port 0. For any other check, whoever may
+    register the service chooses `address`, so never pass it to a shell.
     """
 
     address: str = ""

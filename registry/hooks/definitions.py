@@ -52,6 +52,9 @@ class ServiceTransform(msgspec.Struct, frozen=True, kw_only=True):
     like the body of `/v1/agent/service/register`, without the fields that have their default.
     `source` is "file" or "http".
 
+    A caller's definition reaches a transform only if the caller's token and the rules for scripts
+    allow it. They must allow the result too. `registry validate` also runs the transforms.
+
     The function may block for 2 seconds at most. If it fails or returns an invalid definition, the
     original is registered. Several transforms are applied in the order of loading.
 

@@ -20,6 +20,7 @@ from registry.config.definition_rules import STATUSES, service_warnings, validat
 from registry.config.validation_report import of_warning, warning_lines
 from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
+from registry.values.definitions import ServiceDefinition
 from registry.words import is_one_of
 
 logger = logging.getLogger("registry.agent")
@@ -66,21 +67,24 @@ class AgentServices(msgspec.Struct, frozen=True):
         body = copy.deepcopy(dict(definition))
         permissions = await self._permissions()
 
-        async def add() -> None:
-            check_types = agent.plugins.check_types()
-            service = read_service(body, source="http", check_types=check_types)
-            validate_service(service)
-            transforms = agent.plugins.service_transforms()
-            service = await transformed(transforms, service, "http", check_types)
+        def authorize(service: ServiceDefinition) -> None:
             if actor.is_server and any(c.alias_node or c.alias_service for c in service.checks):
                 # An alias check must not get the server's own token: it could then read more than
                 # the plugin has declared, and the token might be sent to the primary datacenter.
                 raise Rejected("an alias check needs a token: register it with api.using(token=…)")
+            permissions.validate_new_service(service)
+
+        async def add() -> None:
+            check_types = agent.plugins.check_types()
+            service = read_service(body, source="http", check_types=check_types)
+            validate_service(service)
+            if transforms := agent.plugins.service_transforms():
+                agent.local.validate_caller(service.checks, partial(authorize, service))
+                service = await transformed(transforms, service, "http", check_types)
             checks = tuple(replace(check, token="") for check in service.checks)
             service = replace(service, token=self._sync_token(), checks=checks)
-            authorize = partial(permissions.validate_new_service, service)
             await agent.local.add_service(
-                service, replace_checks=True, is_stored=False, authorize=authorize
+                service, replace_checks=True, is_stored=False, authorize=partial(authorize, service)
             )
             for warning in warning_lines(map(of_warning, service_warnings(service))):
                 logger.warning("%s", warning)

@@ -141,20 +141,15 @@ def stand_in(check: CheckDefinition, error: Exception) -> CheckDefinition:
 
 
 async def plugin_runner(
-    definition: CheckDefinition,
-    source: str,
-    config: AgentConfig,
-    find_type: FindCheckType,
-    authorize: Callable[[], None] = lambda: None,
+    definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
 ) -> CheckRunner | None:
     """Let a plugin create the runner of a check. Returns None for built-in types.
 
-    `authorize` is called before the plugin sees the definition. Raises like `prepare_check`.
+    Raises like `prepare_check`.
     """
     kind = find_type(check_key(definition))
     if not isinstance(kind, IsolatedCheckType):
         return None
-    authorize()
     _validate_check(definition, source, config, find_type)
     try:
         return await kind.create_soon(
@@ -203,11 +198,25 @@ def counts_as_script(definition: CheckDefinition, find_type: FindCheckType) -> b
     return bool(definition.args) or (isinstance(kind, IsolatedCheckType) and kind.counts_as_script)
 
 
+def has_plugin_type(definition: CheckDefinition, find_type: FindCheckType) -> bool:
+    """Whether a plugin's code creates the runner of this check."""
+    return isinstance(find_type(check_key(definition)), IsolatedCheckType)
+
+
 def _validate_check(
     definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
 ) -> None:
     if not definition.id:
         raise Rejected("CheckID missing")
+    validate_script_rules(definition, source, config, find_type)
+    if reason := check_error(definition):
+        raise _invalid(reason)
+
+
+def validate_script_rules(
+    definition: CheckDefinition, source: str, config: AgentConfig, find_type: FindCheckType
+) -> None:
+    """Raise `DefinitionRefused` if the check counts as a script that `source` may not define."""
     validate_script_permission(definition, "file" if source == FROM_FILE else "http", config)
     is_script = source != FROM_FILE and counts_as_script(definition, find_type)
     if is_script and (reason := remote_scripts_error(config)):
@@ -216,8 +225,6 @@ def _validate_check(
             f" from a file or its plugin declares allows_any_caller. {reason}",
             status=500,
         )
-    if reason := check_error(definition):
-        raise _invalid(reason)
 
 
 def _invalid(reason: object) -> DefinitionRefused:

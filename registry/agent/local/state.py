@@ -37,12 +37,14 @@ from registry.agent.local.preparing import (
     complete_check,
     complete_service,
     counts_as_script,
+    has_plugin_type,
     listed_check,
     plugin_runner,
     prepare_check,
     service_checks,
     stand_in,
     stored_readings,
+    validate_script_rules,
 )
 from registry.agent.local.reaper import reap
 from registry.agent.local.spellings import Spellings
@@ -166,6 +168,8 @@ class LocalState:
         self.version = 0
         self.sync_wanted = Wakeup(self.clock)
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}  # "" = the node
+        #: The services as the files define them, by folded id, also if a caller has replaced one.
+        self._filed_services: dict[str, ServiceDefinition] = {}
         #: Topics of changes: ("service", id) and ("checks", service id or "").
         self._topics = TopicHub()
         self._check_types = check_types
@@ -296,7 +300,8 @@ class LocalState:
         errors = []
         for each in stored_readings(check):
             try:
-                return self._prepare(each, await self._plugin_runner(each))
+                (runner,) = await self._plugin_runners([each])
+                return self._prepare(each, runner)
             except DefinitionRefused as error:
                 errors.append(error)
         raise errors[0]
@@ -363,7 +368,7 @@ class LocalState:
         then nothing has changed.
         """
         sent = [complete_check(check, self.config) for check in service_checks(definition)]
-        runners = [await self._plugin_runner(check, authorize) for check in sent]
+        runners = await self._plugin_runners(sent, authorize)
 
         def plan() -> LocalChange:
             authorize()
@@ -434,7 +439,7 @@ class LocalState:
     ) -> None:
         """Register a check of the node or of an existing service. Raises like `add_service`."""
         definition = complete_check(definition, self.config)
-        runner = await self._plugin_runner(definition, authorize)
+        (runner,) = await self._plugin_runners([definition], authorize)
 
         def plan() -> LocalChange:
             authorize()
@@ -463,11 +468,24 @@ class LocalState:
             for each in checks
         ]
 
-    async def _plugin_runner(
-        self, definition: CheckDefinition, authorize: _Authorize = _allow
-    ) -> CheckRunner | None:
-        """Let a plugin create a check's runner. This may be slow, so it runs outside the queue."""
-        return await plugin_runner(definition, FROM_API, self.config, self._check_types, authorize)
+    def validate_caller(self, checks: Iterable[CheckDefinition], authorize: _Authorize) -> None:
+        """Raise unless a caller's token and the rules for scripts allow a whole registration.
+
+        Call it before a plugin sees any part of the registration, because the plugin may act on it.
+        """
+        authorize()
+        for check in checks:
+            validate_script_rules(check, FROM_API, self.config, self._check_types)
+
+    async def _plugin_runners(
+        self, checks: Sequence[CheckDefinition], authorize: _Authorize = _allow
+    ) -> list[CheckRunner | None]:
+        """Let plugins create the checks' runners. That may be slow, so it is outside the queue."""
+        types = self._check_types
+        if not any(has_plugin_type(check, types) for check in checks):
+            return [None] * len(checks)
+        self.validate_caller(checks, authorize)
+        return [await plugin_runner(check, FROM_API, self.config, types) for check in checks]
 
     def _prepare(self, definition: CheckDefinition, runner: CheckRunner | None) -> LocalCheck:
         return prepare_check(definition, FROM_API, self.config, self._check_types, runner)
@@ -603,6 +621,7 @@ class LocalState:
             obsolete_checks = _stored_files(self.checks, new_checks + orphans)
             if obsolete_services or obsolete_checks:
                 await self._persistence.save(encode_change(obsolete_services, obsolete_checks))
+            self._filed_services = {fold(key): each for key, each in all_services.items()}
             for service_id in new_services:
                 filed = all_services[service_id]
                 self._put_service(LocalService(filed, filed, FROM_FILE))
@@ -617,6 +636,8 @@ class LocalState:
                 self._drop_check(check_id)
             for service_id in gone_services:
                 self._drop_service(service_id)
+            for check in self.checks.values():  # a file may have lost a service that stays
+                self._follow_target(check)
 
     async def _prepare_filed(
         self, check: CheckDefinition, filed_services: Container[str]
@@ -694,17 +715,25 @@ class LocalState:
                 check.service_name = definition.name
                 check.service_tags = definition.tags
                 self.mark_unsynced(check)
-            runner = check.runner
-            if isinstance(runner, IsolatedRunner) and runner.target != self._target_of(check):
-                runner.close()  # it may be connected to the old address
-                self._start_check(check)
+            self._follow_target(check)
         self._changed("service", definition.id)
 
+    def _follow_target(self, check: LocalCheck) -> None:
+        """Restart a plugin's check if its target has changed."""
+        runner = check.runner
+        if isinstance(runner, IsolatedRunner) and runner.target != self._target_of(check):
+            runner.close()  # it may be connected to the old address
+            self._start_check(check)
+
     def _target_of(self, check: LocalCheck) -> CheckTarget:
-        service = self.services.get(check.service_id)
+        if check.source == FROM_FILE:  # it may send a password, so no caller may choose where
+            service = self._filed_services.get(fold(check.service_id))
+        else:
+            registered = self.services.get(check.service_id)
+            service = registered.definition if registered else None
         return CheckTarget(
-            address=(service and service.definition.address) or self.config.advertise_addr,
-            port=service.definition.port if service else 0,
+            address=(service and service.address) or self.config.advertise_addr,
+            port=service.port if service else 0,
             timeout_s=timeout_of(check.definition) / SECOND,
         )
 

@@ -440,13 +440,12 @@ async def register(request: ApiRequest) -> None:
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:
     body = await read_json(request)
-    transforms = request.agent.plugins.service_transforms()
-    # Check the token before parsing a large registration. This is impossible if a plugin's
-    # transform might rename the service.
-    if not transforms and (name := _name_if_large(body)) is not None:
+    if (name := _name_if_large(body)) is not None:  # check the token before the costly parsing
         (await request.caller.permissions()).validate("service", name, "write")
     definition = read_definition(request, body, read_service, validate_service)
-    if transforms:
+    if transforms := request.agent.plugins.service_transforms():
+        authorize = partial((await local_permissions(request)).validate_new_service, definition)
+        request.agent.local.validate_caller(definition.checks, authorize)
         check_types = request.agent.plugins.check_types()
         definition = await transformed(transforms, definition, "http", check_types)
     checks = tuple(msgspec.structs.replace(check, token="") for check in definition.checks)
