@@ -37,9 +37,11 @@ def test_agents_survive_a_lost_reply_to_an_append(simulated_cluster: Simulator) 
 
 
 @pytest.mark.slow
-def test_the_last_of_several_runs_replays(simulated_cluster: Simulator) -> None:
-    output = simulated_cluster.run("--seeds 215-219 --seconds 2 --digests")
-    assert "5 seeds, 0 failed" in output
+def test_agents_survive_20_short_runs_and_the_last_one_replays(
+    simulated_cluster: Simulator,
+) -> None:
+    output = simulated_cluster.run("--seeds 200-219 --seconds 2 --digests")
+    assert "20 seeds, 0 failed" in output
     (line,) = re.findall(r"seed 219 digest \w+", output)
     replay = simulated_cluster.run("--seeds 219 --seconds 2 --digests --logs debug", hash_seed=2)
     assert line in replay

@@ -179,10 +179,10 @@ def test_a_simulation_that_fails_in_the_background_fails_the_run(tmp_path: Path)
     ("phases", "times", "passes"),
     [
         ("test", ["install", "test"], True),
-        ("test slow alone", ["install", "test", "slow  FAILED"], False),
+        ("slow test", ["install", "slow  FAILED", "test"], False),
     ],
 )
-def test_ci_ends_with_its_times_also_after_a_failure(
+def test_ci_runs_every_phase_and_ends_with_their_times(
     tmp_path: Path, phases: str, times: list[str], passes: bool
 ) -> None:
     passed, output = ci(phases, MARKED, tmp_path)
