@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple
 
+from registry.enums import Access, RefusalKind, Resource
 from registry.redaction import redact_urls
-from registry.words import Access, RefusalKind, Resource
 
 #: The errors that a plugin raises or catches. It meets all others as one of these base classes.
 __all__ = [

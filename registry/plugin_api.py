@@ -55,6 +55,7 @@ import msgspec
 
 from registry.acl.filtering import Filtered
 from registry.acl.rules import UNNAMED
+from registry.enums import Access, Resource, TimelineKind
 from registry.errors import Unavailable
 from registry.redaction import redact_url
 from registry.runtime.backoff import Backoff, retry_pause_s
@@ -86,7 +87,6 @@ from registry.values.leases import Lease, has_lapsed, is_leased, lease_check
 from registry.values.session import ServiceCheck, Session
 from registry.values.steering import Drain, Target, as_registered
 from registry.values.text.durations import parse_duration
-from registry.words import Access, Resource, TimelineKind
 
 # Few plugins use these names, so they must not slow down every start.
 if TYPE_CHECKING:
@@ -986,7 +986,7 @@ class Api(Protocol):
         ...
 
     async def permissions(self) -> Permissions:
-        """Return the permissions in force in the agent's datacenter, to filter data of your own."""
+        """Return the permissions that apply in the agent's datacenter, to filter your own data."""
         ...
 
 

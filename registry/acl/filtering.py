@@ -7,8 +7,8 @@ import hashlib
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import UNNAMED
+from registry.enums import Access, Resource
 from registry.values.acl import ANONYMOUS_SECRET
-from registry.words import Access, Resource
 
 
 class Filtered(enum.IntEnum):

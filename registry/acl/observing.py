@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import RecordingPermissions
-from registry.words import Access, Resource
+from registry.enums import Access, Resource
 
 
 class ObservingPermissions(RecordingPermissions):

@@ -18,9 +18,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
+from registry.enums import Access, DefaultPolicy, Resource
 from registry.errors import Decision, Permission, PermissionDenied
 from registry.values.sizes.limits import shortened
-from registry.words import Access, DefaultPolicy, Resource
 
 __all__ = [
     "ACCESSES",

@@ -7,14 +7,14 @@ from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
 from registry.characters import fold, is_matched_by_python
+from registry.enums import OpenEnum, Resource, is_one_of
 from registry.errors import HclError, InvalidRules
 from registry.values.sizes import limits
 from registry.values.text.hcl import HclReader, quote_hcl
 from registry.values.text.quote import quote
-from registry.words import Resource, Words, is_one_of
 
 #: What a rule grants.
-RuleLevel = Words[Literal["read", "list", "write", "deny"]]
+RuleLevel = OpenEnum[Literal["read", "list", "write", "deny"]]
 
 #: `NAMED` resources have rules for names or prefixes. `UNNAMED` resources have a single rule.
 NAMED: Final[tuple[Resource, ...]] = (

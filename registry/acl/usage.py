@@ -12,9 +12,9 @@ from typing import Final
 
 from registry.acl.permissions import ACCESSES, READ_ALL, Decision, Permission, Permissions
 from registry.acl.rules import NAMED, UNNAMED
+from registry.enums import Access, Resource
 from registry.values.acl import TokenUsage
 from registry.values.sizes.bounded_dict import BoundedDict
-from registry.words import Access, Resource
 
 #: The most permissions recorded for one token. A policy could not hold many more rules.
 TOKEN_PERMISSIONS_MAX: Final = 2000

@@ -12,7 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from registry.agent.caller import Caller
-from registry.agent.reading import Found, read_kept, read_shared
+from registry.agent.reading import Found, read_cached, read_shared
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.catalog import InstanceHealth, Locality
 
@@ -47,4 +47,4 @@ InstanceLookup = Callable[[Caller, LookupRequest, ReadOptions], Awaitable[Lookup
 
 async def read_for_lookup(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
     """Read a query, from the cache if `options` allow stale data. Do not change the value."""
-    return await (read_kept if options.mode == "stale" else read_shared)(caller, query, options)
+    return await (read_cached if options.mode == "stale" else read_shared)(caller, query, options)

@@ -192,7 +192,7 @@ class AgentNode:
             stop_for_successor=lambda: self.stop("request", is_restart=True),
         )
         self._facade: AgentFacade = parts.facade  # must be set before the role's task begins
-        await parts.local.start(loaded.services, loaded.checks, loaded.files.stand_ins)
+        await parts.local.start(loaded.services, loaded.checks, loaded.files.placeholder_checks)
         await parts.reloader.start()
         await parts.start_views()
         await pools.start()

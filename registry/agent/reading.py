@@ -55,9 +55,10 @@ async def read(
 ) -> ReadResult[T]:
     """Return the result of a query, which blocks if `options.min_index` is set.
 
-    With `is_cached`, a query that supports views (`query.kept`) is answered from its view, even
-    while the servers are down. `last_contact_ms` then has the result's age. If that age exceeds
-    `options.max_stale_ms`, a server has to answer instead. Raises the errors of the backend.
+    With `is_cached`, a query that supports views (`query.cache_policy`) is answered from its view,
+    even while the servers are down. `last_contact_ms` then has the result's age. If that age
+    exceeds `options.max_stale_ms`, a server has to answer instead. Raises the errors of the
+    backend.
     """
     result, source = await read_shared(caller, query, options, is_cached=is_cached)
     if (source is None and not _shares_calls(query, options)) or type(result.value) is Refused:
@@ -107,7 +108,7 @@ async def answer(
     `from_view` is also told whether the read has waited. `from_server` receives the options with
     the remaining wait time.
     """
-    if query.kept is None:
+    if query.cache_policy is None:
         return await from_server(options)
     views = caller.views
     token = caller.token
@@ -149,7 +150,7 @@ async def _from_elsewhere(
 ) -> T:
     """Answer a cached read of another datacenter. In an outage there, use the last result."""
     at_once = replace(options, min_index=0, wait_ms=0, takes_pages=False)
-    last = (await read_kept(caller, query, at_once)).result
+    last = (await read_cached(caller, query, at_once)).result
     has_waited = last.index <= options.min_index and options.min_index > 0
     if has_waited:
         try:
@@ -159,13 +160,13 @@ async def _from_elsewhere(
                 raise  # our cached result is older than what the caller has seen
         # Pause, so that a watching client does not retry in a tight loop.
         await asyncio.sleep(min(RECENT_S, options.wait_ms / 1000))
-        last = (await read_kept(caller, query, at_once)).result
+        last = (await read_cached(caller, query, at_once)).result
     return await from_view(View(caller.views, query, caller.token, last), has_waited)
 
 
 def _outlasts_servers(query: Query, options: ReadOptions) -> bool:
     names_no_limit = options.mode != "consistent" and options.max_stale_ms is None
-    return query.kept is not None and query.kept.outlasts_servers and names_no_limit
+    return query.cache_policy is not None and query.cache_policy.outlasts_servers and names_no_limit
 
 
 def _prefers_leader(view: View, options: ReadOptions) -> bool:
@@ -206,7 +207,7 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
 def _shares_calls(query: Query, options: ReadOptions) -> bool:
     """Whether identical reads in one loop iteration may share an RPC, as in a mass start."""
     is_alone = options.takes_pages or (options.min_index and options.wait_ms)
-    return query.kept is not None and query.kept.outlasts_servers and not is_alone
+    return query.cache_policy is not None and query.cache_policy.outlasts_servers and not is_alone
 
 
 def has_view(caller: Caller, query: Query) -> bool:
@@ -214,7 +215,7 @@ def has_view(caller: Caller, query: Query) -> bool:
     return caller.views.peek(query, caller.token) is not None
 
 
-async def read_kept(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
+async def read_cached(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
     """Like a cached `read_shared`, but uses `ResultCache` for a query that can have no view.
 
     That is a query for another datacenter, or one whose view was refused. Its last result is then
@@ -225,11 +226,11 @@ async def read_kept(caller: Caller, query: Query[T], options: ReadOptions) -> Fo
     if caller.is_home and not is_refused:
         return await read_shared(caller, query, options, is_cached=True)
     fetch = partial(caller.read, query, replace(options, min_position=views.position))
-    result, age_s = await fetch_or_kept(caller, query, fetch, options)
+    result, age_s = await fetch_or_cached(caller, query, fetch, options)
     return Found(with_age(result, age_s))
 
 
-async def fetch_or_kept(
+async def fetch_or_cached(
     caller: Caller, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
 ) -> tuple[T, float | None]:
     """Return the result of `fetch` and None, or a cached result and its age in seconds.
@@ -252,7 +253,7 @@ async def fetch_or_kept(
 
 
 def with_age(result: ReadResult[T], age_s: float | None) -> ReadResult[T]:
-    """Add the cache age to a result of `fetch_or_kept`, in the same fields that a view uses."""
+    """Add the cache age to a result of `fetch_or_cached`, in the same fields that a view uses."""
     if age_s is None or age_s < AGE_S_MIN:
         return result
     age_ms = result.last_contact_ms + int(age_s) * 1000

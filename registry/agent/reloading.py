@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
-from registry.agent.files.kept import store_versions
+from registry.agent.files.last_good import store_versions
 from registry.agent.files.problems import DefinitionValidator
 from registry.agent.files.protections import store_protections
 from registry.agent.files.reports import (
@@ -250,7 +250,7 @@ class Reloader:
             services = tuple(new if fold(it.id or it.name) == key else it for it in loaded.services)
             try:
                 await local.apply_definitions(
-                    services, loaded.checks, loaded.files.stand_ins, only=service_id
+                    services, loaded.checks, loaded.files.placeholder_checks, only=service_id
                 )
             except ConfigError as error:
                 raise Rejected(f"the transformed service is not valid: {error}") from error
@@ -280,7 +280,7 @@ class Reloader:
         store_versions(data_dir, loaded.files.versions)
 
     def _protections(self) -> Protections:
-        """Return the protections that are in force."""
+        """Return the protections that are in effect."""
         return self._started.protections.after_reload(self.loaded.protections)
 
     def _report(self, faults: Sequence[FileFault]) -> None:
@@ -363,13 +363,13 @@ class Reloader:
         # Enable the plugins whose required settings have just been added. The files may
         # contain keys that only these plugins know. File formats need their new settings now too.
         selection = plugin_selection(self._flags, file_formats(self._plugins))
-        in_force = self._plugins.settings
+        active = self._plugins.settings
         formats = {each.name for each in self._plugins.readers_of_settings(FORMATS_HOOK)}
-        kept = in_force.keys() - formats
+        kept = active.keys() - formats
         with suppress(ConfigError):  # reported in full with the settings
             judged = self._plugins.validated_settings(selection.settings)
             if new := {name: each for name, each in judged.items() if name not in kept}:
-                self._plugins.configure(in_force | new)
+                self._plugins.configure(active | new)
 
     def _needing_restart(self) -> tuple[str, ...]:
         """Return all changes since the start that need a restart."""
@@ -400,7 +400,7 @@ class Reloader:
         watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
         # The steps that can fail come first.
         watches = await self._watches.prepare(new.watches) if all_parts or watches_differ else None
-        await facade.local.apply_definitions(new.services, new.checks, new.files.stand_ins)
+        await facade.local.apply_definitions(new.services, new.checks, new.files.placeholder_checks)
         self._sync.files_edited()
         if all_parts or new.config != old.config:
             config = facade.config = reloaded_config(facade.config, new.config)
@@ -422,5 +422,5 @@ def _runs_alike(new: LoadedConfig, old: LoadedConfig) -> bool:
         and new.plugin_settings == old.plugin_settings
         and new.warnings == old.warnings
         and new.checks == old.checks
-        and new.files.stand_ins == old.files.stand_ins
+        and new.files.placeholder_checks == old.files.placeholder_checks
     )

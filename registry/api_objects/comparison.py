@@ -3,7 +3,7 @@
 from typing import Literal
 
 from registry.api_objects.base import ApiObject
-from registry.words import Words
+from registry.enums import OpenEnum
 
 
 class ComparedServerObject(ApiObject, frozen=True):
@@ -19,7 +19,7 @@ class ComparedServerObject(ApiObject, frozen=True):
 
     id: str
     name: str
-    status: Words[Literal["equal", "different", "not-compared"]]
+    status: OpenEnum[Literal["equal", "different", "not-compared"]]
     reason: str
     tables: tuple[str, ...]
     has_majority: bool

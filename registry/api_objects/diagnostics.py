@@ -9,9 +9,9 @@ from typing import Literal
 import msgspec
 
 from registry.api_objects.base import ApiObject
-from registry.words import Words
+from registry.enums import OpenEnum
 
-BlockedKind = Words[Literal["node", "service", "check", "agent", "file", "plugin", "watch"]]
+BlockedKind = OpenEnum[Literal["node", "service", "check", "agent", "file", "plugin", "watch"]]
 
 AbsenceReason = Literal["restarting", "no-gossip", "unknown"]
 

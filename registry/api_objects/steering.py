@@ -3,7 +3,7 @@
 from typing import Literal
 
 from registry.api_objects.base import ApiObject, AuthorObject
-from registry.words import Words
+from registry.enums import OpenEnum
 
 
 class TargetObject(ApiObject, frozen=True):
@@ -35,7 +35,7 @@ class DrainOutcomeObject(ApiObject, frozen=True):
 class ObstacleObject(TargetObject, frozen=True):
     """A reason why an instance stays out of service. `Kind` is `drain` or `maintenance`."""
 
-    kind: Words[Literal["drain", "maintenance"]]
+    kind: OpenEnum[Literal["drain", "maintenance"]]
     reason: str
 
 

@@ -1,7 +1,7 @@
 """The responses of `/v1/timeline`."""
 
 from registry.api_objects.base import ApiObject, AuthorObject
-from registry.words import TimelineKind
+from registry.enums import TimelineKind
 
 
 class TimelineEntryObject(ApiObject, frozen=True, omit_defaults=True):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
-from registry.agent.files.kept import lost_settings, stored_versions
+from registry.agent.files.last_good import lost_settings, stored_versions
 from registry.agent.files.problems import DefinitionValidator, lost_checks
 from registry.agent.files.protections import stored_protections
 from registry.agent.process.startup import load_plugins, start_errors
@@ -68,15 +68,15 @@ def validate_paths(
             formats = file_formats(plugins)
             rejected = ErrorCollector()
             read = list(read_paths(flags.paths, config_format, formats, rejected))
-            kept = stored_versions(flags, formats, read) or {}
-            lost = lost_settings(flags.paths, read, kept)
+            last_good = stored_versions(flags, formats, read) or {}
+            lost = lost_settings(flags.paths, read, last_good)
             ErrorCollector(list(lost.values())).raise_any()
             empty = _empty_files(read)
             if _is_only_a_part(flags, read, rejected):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
             _add_start_errors(examination, plugins)
-            unprotected = _examine_protections(examination, _omits_files(flags, read, kept))
+            unprotected = _examine_protections(examination, _omits_files(flags, read, last_good))
             of_plugins = _examine_plugins(examination, plugins)
             imported = _previewed_import(examination, plugins)
             stored = list(_stored_checks(examination, plugins))
@@ -142,10 +142,10 @@ def _are_files(flags: AgentFlags, read: Sequence[ConfigSource]) -> bool:
 
 
 def _omits_files(
-    flags: AgentFlags, read: Sequence[ConfigSource], kept: Mapping[str, ConfigSource]
+    flags: AgentFlags, read: Sequence[ConfigSource], last_good: Mapping[str, ConfigSource]
 ) -> bool:
     """Whether single files were given, and the agent has further files of settings."""
-    others = kept.keys() - {source.name for source in read}
+    others = last_good.keys() - {source.name for source in read}
     return _are_files(flags, read) and any(map(os.path.exists, others))
 
 

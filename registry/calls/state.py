@@ -9,6 +9,7 @@ import msgspec
 
 from registry.acl.filtering import Filtered
 from registry.calls.base import CallTarget, LeaderCall, decode, encode
+from registry.enums import ReadMode
 from registry.runtime.background import in_background
 from registry.runtime.shares import has_written
 from registry.state.acl.declarations import servers_only
@@ -17,7 +18,6 @@ from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
-from registry.words import ReadMode
 
 T = TypeVar("T")
 

@@ -25,6 +25,7 @@ from registry.config.check_types import BUILTIN, CheckField, CheckSyntax, check_
 from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
+from registry.enums import WatchKind, is_one_of
 from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckType
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
@@ -38,7 +39,6 @@ from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, Obj
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.api_names import api_name
 from registry.values.watch_types import WATCH_TYPES
-from registry.words import WatchKind, is_one_of
 
 DefinitionOrigin = Literal["file", "http"]
 _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}

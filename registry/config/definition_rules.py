@@ -17,6 +17,7 @@ import msgspec
 from registry.config.check_types import schedules
 from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
+from registry.enums import KnownStatus
 from registry.errors import ConfigError, TooLarge
 from registry.values.catalog import (
     PORT_MAX,
@@ -31,7 +32,6 @@ from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.proxy_rules import mesh_error
 from registry.values.sizes import limits
 from registry.values.text.durations import SECOND, format_duration
-from registry.words import KnownStatus
 
 DNS_LABEL_LENGTH_MAX = 63
 _DNS_NAME_BYTES_MAX = 253 - len(".service.consul")

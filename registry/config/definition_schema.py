@@ -23,10 +23,10 @@ from registry.config.definition_reader import (
 from registry.config.definition_rules import STATUSES
 from registry.config.dialects import FILE
 from registry.config.key_table import ROOT, kind_of
+from registry.enums import WatchKind
 from registry.hooks import CheckType
 from registry.values.catalog import PORT_MAX
 from registry.values.watch_types import WATCH_TYPES
-from registry.words import WatchKind
 
 Schema = dict[str, Any]
 

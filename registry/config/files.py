@@ -49,7 +49,7 @@ class ConfigSource(msgspec.Struct, frozen=True):
     content: Content = Content.SETTINGS
     is_file: bool = False
     #: Whether this is the last good version of a file that is faulty now.
-    is_kept: bool = False
+    is_last_good: bool = False
     #: Whether `decoded` lacks definitions of `text` that have become invalid.
     is_partial: bool = False
 
@@ -78,7 +78,7 @@ class FileFault(msgspec.Struct, frozen=True):
     services: tuple[str, ...]
 
 
-class FilesInForce(msgspec.Struct, frozen=True):
+class AppliedFiles(msgspec.Struct, frozen=True):
     """The versions of the files that an agent runs with (`registry.agent.files`)."""
 
     #: The last good version of each file, by name.
@@ -87,7 +87,7 @@ class FilesInForce(msgspec.Struct, frozen=True):
     half_written: dict[str, float] = {}
     faults: tuple[FileFault, ...] = ()
     #: Always critical checks in place of the checks that do not run.
-    stand_ins: tuple[CheckDefinition, ...] = ()
+    placeholder_checks: tuple[CheckDefinition, ...] = ()
 
     @property
     def errors(self) -> list[ConfigError]:

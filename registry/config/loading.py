@@ -35,9 +35,9 @@ from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
 from registry.config.files import (
+    AppliedFiles,
     ConfigSource,
     Content,
-    FilesInForce,
     Unreadable,
     read_paths,
     read_source,
@@ -103,7 +103,7 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     certificates: dict[str, frozenset[FileVersion]] = msgspec.field(default_factory=dict)
     #: `FILE:LINE` by ("service", id), ("check", id, service id) or ("watch", index).
     places: dict[tuple[str, ...], str] = msgspec.field(default_factory=dict)
-    files: FilesInForce = msgspec.field(default_factory=FilesInForce)
+    files: AppliedFiles = msgspec.field(default_factory=AppliedFiles)
     protections: Protections = msgspec.field(default_factory=Protections)
 
     @property
@@ -511,7 +511,7 @@ class _Definitions:
     def _finalize_check(
         self, source: ConfigSource, check: CheckDefinition, name: str, place: str
     ) -> CheckDefinition:
-        if not source.is_kept:  # there, `DefinitionValidator` replaces a forbidden check
+        if not source.is_last_good:  # there, `DefinitionValidator` replaces a forbidden check
             validate_script_permission(check, "file", self._loaded.config)
         check, warnings = with_minimums(check, self._loaded.config, name)
         self._warn(warnings, name, place)

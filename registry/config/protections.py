@@ -1,4 +1,4 @@
-"""A protection that was in force ends only when a setting turns it off.
+"""A protection that was in effect ends only when a setting turns it off.
 
 Files can lose a setting in many ways, so this compares the settings, and not the files. The agent
 stores them in its data directory (`registry.agent.files.protections`).
@@ -71,7 +71,7 @@ class Protections(msgspec.Struct, frozen=True):
         return self.written.get(key, general)
 
     def after_reload(self, new: Protections) -> Protections:
-        """Return what is in force after a reload, which changes only the keys of TLS."""
+        """Return what is in effect after a reload, which changes only the keys of TLS."""
         written = _reloaded(self.written, new.written)
         return replace(self, written=written, offs=_reloaded(self.offs, new.offs))
 

@@ -19,6 +19,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Struct, field
 
 from registry import COMPATIBLE_VERSION
+from registry.enums import DefaultPolicy, DownPolicy, OpenEnum
 from registry.plugins.settings import PluginSelection
 from registry.values.catalog import Locality
 from registry.values.fields.bounds import Unsigned
@@ -26,9 +27,8 @@ from registry.values.health.traffic import stated_locality
 from registry.values.kv_versions import KvVersions
 from registry.values.sizes.value_room import ValueRoom
 from registry.values.text.durations import HOUR, MILLISECOND, MINUTE, SECOND
-from registry.words import DefaultPolicy, DownPolicy, Words
 
-LimitMode = Words[Literal["disabled", "permissive", "enforcing"]]
+LimitMode = OpenEnum[Literal["disabled", "permissive", "enforcing"]]
 
 # Markers for the `Annotated` fields below. `key_table.Key` explains each.
 RELOADS = ("reloads", True)
@@ -116,7 +116,7 @@ class Acl(Struct, frozen=True):
 
     # Keys that Consul does not have.
     #: "enforce", or "observe" to only record what the rules would deny.
-    mode: Words[Literal["enforce", "observe"]] = "enforce"
+    mode: OpenEnum[Literal["enforce", "observe"]] = "enforce"
     #: Record what each token does, for `registry acl suggest`. The mode "observe" always does.
     record_usage: bool = False
 

@@ -260,7 +260,7 @@ async def registry_settings_changed(context: PluginContext) -> None:
     """Apply the new `context.settings`, which a reload has changed.
 
     Called on the plugin's own event loop. Time limit: 10 seconds. If it raises, the failure is
-    reported, but the new settings stay in force.
+    reported, but the new settings stay in effect.
     """
     raise NotImplementedError
 

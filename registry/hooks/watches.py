@@ -13,12 +13,12 @@ from typing import Annotated, Any, Generic, Literal
 
 import msgspec
 
+from registry.enums import Verb
 from registry.hooks.generics import SettingsT, TypeForm
 from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
 from registry.plugin_api import Check, Configuration, Entry, InstanceHealth, Node, Service
 from registry.values.definitions import WatchDefinition
-from registry.words import Verb
 
 
 class UserEvent(msgspec.Struct, frozen=True, kw_only=True):

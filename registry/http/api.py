@@ -21,6 +21,7 @@ from registry.acl.permissions import Permissions
 from registry.agent.acl.revocation import while_permissions_last
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
+from registry.enums import Resource
 from registry.http.operations import (
     FILTERED_HEADER,
     MAYBE_FILTERED_HEADER,
@@ -40,7 +41,6 @@ from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import Query, ReadOptions, ReadResult, T_co
 from registry.values.fields.annotations import return_type
-from registry.words import Resource
 
 T = TypeVar("T")
 

@@ -20,10 +20,10 @@ from typing import Any, Final, Generic, Literal, Protocol, TypeVar
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.enums import Access, Resource
 from registry.errors import PermissionDenied, RegistryError
 from registry.http.requests.query_string import Parameters
 from registry.values.text.quote import quote
-from registry.words import Access, Resource
 
 T = TypeVar("T")
 

@@ -4,8 +4,8 @@
     result = await ask(request, query)              a result, for all other uses
 
 Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. Both answer from a
-view if `Query.kept` allows it (`registry/agent/views/DESIGN.md`). Data that does not come from a
-single query has no view, so `registry.http.requests.caching` caches it for `?cached`.
+view if `Query.cache_policy` allows it (`registry/agent/views/DESIGN.md`). Data that does not come
+from a single query has no view, so `registry.http.requests.caching` caches it for `?cached`.
 """
 
 from __future__ import annotations

@@ -14,6 +14,7 @@ import msgspec
 
 from registry.agent.api.keys import public_entry
 from registry.agent.local.anti_entropy import catalog_service
+from registry.enums import WatchKind
 from registry.errors import Rejected
 from registry.hooks import UserEvent, WatchData
 from registry.http.endpoints.agent_services import agent_service_object, content_hash
@@ -35,7 +36,6 @@ from registry.server.reading.filters import InvalidFilter, compile_expression, c
 from registry.values.definitions import WatchDefinition
 from registry.values.text.quote import quote
 from registry.values.watch_types import encode, for_handler
-from registry.words import WatchKind
 
 #: Watch type -> the function that converts one item of the result to its API object.
 _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {

@@ -179,7 +179,7 @@ class RaftCore:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the latest in the log, committed or not (R-40)."""
+        """The configuration in effect: the latest in the log, committed or not (R-40)."""
         return self._replica.configuration
 
     @property
@@ -649,7 +649,7 @@ class RaftCore:
             if pre:
                 replica.send(request)
             else:
-                replica.promise(request)
+                replica.send_when_durable(request)
 
     def _count_votes(self) -> None:
         result = vote_result(self._votes, self._replica.voters)
@@ -717,7 +717,7 @@ class RaftCore:
         if is_granted_pre_vote:
             self._replica.send(reply)
         else:
-            self._replica.promise(reply)
+            self._replica.send_when_durable(reply)
 
     def _on_vote_reply(self, reply: VoteReply) -> None:
         if reply.pre and reply.granted:
@@ -769,7 +769,7 @@ class RaftCore:
         """Send our higher term to an old leader, so that it steps down. Otherwise a server whose
         term ran ahead could neither follow that leader nor replace it, because of pre-vote and
         stickiness (R-18)."""
-        self._replica.promise(HeartbeatReply(**self._replica.envelope(receiver)))
+        self._replica.send_when_durable(HeartbeatReply(**self._replica.envelope(receiver)))
 
     def _on_append_request(self, request: AppendRequest) -> None:
         if not is_well_formed(request):

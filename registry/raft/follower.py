@@ -60,7 +60,7 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
 
 def _accept(replica: Replica, leader: str, match_index: int) -> None:
     assert match_index <= replica.log.last_index, "only entries in the log are acknowledged (I-10)"
-    replica.promise(
+    replica.send_when_durable(
         AppendReply(
             sender=replica.id,
             receiver=leader,
@@ -83,7 +83,7 @@ def _refuse(replica: Replica, request: AppendRequest) -> None:
     """
     log = replica.log
     hint = log.last_index_with_term_up_to(request.prev_term, request.prev_index - 1)
-    replica.promise(
+    replica.send_when_durable(
         AppendReply(
             **replica.envelope(request.sender),
             success=False,
@@ -101,7 +101,7 @@ def handle_heartbeat(replica: Replica, request: HeartbeatRequest) -> None:
     the entries that we have acknowledged (R-29)."""
     replica.leader_round = max(replica.leader_round, request.round)
     replica.log.commit_to(request.commit_index)
-    replica.promise(
+    replica.send_when_durable(
         HeartbeatReply(
             sender=replica.id,
             receiver=request.sender,

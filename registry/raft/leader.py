@@ -151,7 +151,7 @@ class Leader:
     # -- membership --------------------------------------------------------------------------
 
     def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
-        """Append the next configuration, in force at once (R-40); returns its (term, index).
+        """Append the next configuration, in effect at once (R-40); returns its (term, index).
 
         A change without effect appends a barrier instead, so that the caller has an entry to wait
         for. Raises `ChangeRejected`, or `ChangePending` if a later retry may succeed (R-41).

@@ -1,7 +1,7 @@
 """One server's state in any role: term, vote, log, configuration, and outgoing messages.
 
 The role modules (`follower`, `leader`) change a `Replica`; `core` owns it and changes the role.
-This module also enforces the one rule for all promises (votes and acknowledgements): a message that
+This module also enforces the one rule for all votes and acknowledgements: a message that
 depends on data which is not durable yet leaves only after the sync (consensus.md, section 3).
 """
 
@@ -131,7 +131,7 @@ class Replica:
         return self.id in voter_ids(self.configuration_before(latest.index))
 
     def set_hard_state(self, term: int, voted_for: str = "") -> None:
-        """Set term and vote. Send any message that relies on them through `promise`.
+        """Set term and vote. Send any message that relies on them through `send_when_durable`.
 
         A higher term also drops unsent votes and acknowledgements, because the data that they vouch
         for may never be written.
@@ -144,7 +144,7 @@ class Replica:
             assert self.hard_state.voted_for in ("", voted_for), "one vote in each term (I-9)"
         self.hard_state = HardState(term, voted_for)
 
-    # -- promises ----------------------------------------------------------------------------
+    # -- messages ----------------------------------------------------------------------------
 
     def envelope(self, receiver: str) -> Envelope:
         cluster_id = self.config.cluster_id
@@ -154,7 +154,7 @@ class Replica:
         """Send a message that needs no durable data."""
         self.at_once.append(message)
 
-    def promise(self, message: AnyMessage, log_index: int = 0) -> None:
+    def send_when_durable(self, message: AnyMessage, log_index: int = 0) -> None:
         """Send a message that depends on our term, our vote, and our log up to `log_index`: now if
         these are durable, otherwise after the next sync."""
         is_durable = (
@@ -174,7 +174,7 @@ class Replica:
     # -- log and configuration ---------------------------------------------------------------
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries. A configuration among them is in force at once (R-40)."""
+        """Append entries. A configuration among them is in effect at once (R-40)."""
         assert entries[-1].term <= self.hard_state.term, "no entry is from a future term"
         self.log.append(entries)
         configuration = EntryKind.CONFIGURATION
@@ -199,7 +199,7 @@ class Replica:
         self.is_sealed = configuration.segment.number > self.config.segment.number
 
     def configuration_before(self, index: int) -> Configuration:
-        """The configuration that was in force just before the entry at `index`.
+        """The configuration that was in effect just before the entry at `index`.
 
         Searches the log backwards, which is slow only if the previous membership change is far
         back. The search is rare, and stops at the start of the compacted log.

@@ -63,7 +63,7 @@ from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
 from registry.server.endpoint import ServerCalls
 from registry.server.expiry import SessionExpiry
-from registry.server.extensions import Extender, ServerExtension, ServerParts
+from registry.server.extensions import Extender, ServerParts
 from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.lock_delays import LockDelays
@@ -77,7 +77,7 @@ from registry.server.reading.query_cache import QueryCache
 from registry.server.reading.reads import Reads
 from registry.server.reading.secondary import SecondaryReads
 from registry.server.restore_space import RestoreSpace
-from registry.server.restores import drop_abandoned, prepare_restore
+from registry.server.restores import drop_abandoned
 from registry.server.routing import (
     CallRouter,
     LocalCalls,
@@ -98,24 +98,15 @@ from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
 from registry.server.writing.authorization import Authorization, admit_without_token
 from registry.server.writing.levels import FeatureLevels
-from registry.server.writing.missing import refusing_steps
-from registry.server.writing.new_characters import keep_rows_reachable
-from registry.server.writing.new_nodes import wait_for_node
+from registry.server.writing.pipeline import WritePipeline, write_steps
 from registry.server.writing.proposals import Proposer
-from registry.server.writing.reencryption import reencryption
-from registry.server.writing.retries import retry_step
-from registry.server.writing.steps import WriteStep, WriteSteps, preparation
-from registry.server.writing.validation import Validation
-from registry.state.backup.restore import SwitchState
+from registry.server.writing.steps import WriteStep
 from registry.state.base import Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
-from registry.state.kv import KeyCommand
-from registry.state.level import RaiseLevel
-from registry.state.machine import SCHEMA, StateMachine
-from registry.state.operator import AutopilotSettings, GetAutopilot, settings_in_force
+from registry.state.machine import StateMachine
+from registry.state.operator import AutopilotSettings, GetAutopilot, effective_settings
 from registry.state.recent import LEADERSHIP
-from registry.state.sessions import SessionCreate, SessionRenew
 from registry.state.topics import ALL
 from registry.storage.store import Store
 
@@ -182,9 +173,9 @@ def build_server(
         **{kind: partial(answer, state) for kind, answer in (calls or {}).items()},
     }
     sessions = SessionExpiry(core.driver, machine, core.proposer, host.recorder)
-    steps = _write_steps(core, access, parts, extensions, sessions)
+    steps = write_steps(parts, extensions, core.proposer, sessions)
     write_router = WriteRouter(
-        WriteSteps(core.driver, steps, core.proposer.finish),
+        WritePipeline(core.driver, steps, core.proposer.finish),
         core.forwarding,
         machine,
     )
@@ -223,7 +214,7 @@ def build_server(
             *(task for each in extensions for task in each.essential_tasks),
         ),
         others=(
-            housekeeping.reap,
+            housekeeping.purge,
             housekeeping.keep_level,
             cluster.reconciler.follow_restores,
             partial(warm_up, state, host.gossip, cluster.syncs),
@@ -295,42 +286,6 @@ def build_server(
             *(partial(supervise, task) for task in background_tasks),
         ),
     )
-
-
-def _write_steps(
-    core: _Core,
-    access: _Access,
-    parts: ServerParts,
-    extensions: Sequence[ServerExtension],
-    sessions: SessionExpiry,
-) -> list[WriteStep]:
-    """The steps of a client's write on the leader, in their order. `Proposer.finish` follows.
-
-    No plugin or feature sees a write before it is authorized.
-    """
-    restore = partial(prepare_restore, core.machine, admit=core.proposer.admit)
-    guards = [step for each in extensions for step in each.guards]
-    preparations = [
-        preparation("prepare restore", SwitchState, restore),
-        reencryption(access.state, parts.secrets),
-        *(step for each in extensions for step in each.preparations),
-    ]
-    prepared = tuple(kind for step in preparations for kind in step.commands)
-    missing = refusing_steps(SCHEMA.needed_steps, [*guards, *preparations], core.network.hello.node)
-    validation = Validation(validators=lambda: core.plugins.validators, authorize=access.first_step)
-    for_node = partial(wait_for_node, core.machine, core.members.pool)
-    return [
-        retry_step(SCHEMA.commands),
-        access.first_step,
-        WriteStep("check level", prepared, core.proposer.check_level),
-        WriteStep("keep rows reachable", (RaiseLevel,), partial(keep_rows_reachable, core.machine)),
-        *missing,
-        WriteStep("validate", (KeyCommand,), validation.run),
-        *guards,
-        *preparations,
-        WriteStep("wait for the node", (SessionCreate,), for_node),
-        WriteStep("renew in memory", (SessionRenew,), sessions.renew),
-    ]
 
 
 class _Core:
@@ -587,7 +542,7 @@ class _Cluster:
 
         def autopilot_settings() -> AutopilotSettings:
             _, record = GetAutopilot().run(core.machine.reader)
-            return settings_in_force(self.autopilot.configured, record)
+            return effective_settings(self.autopilot.configured, record)
 
         self.autopilot: Autopilot = Autopilot(
             facts.datacenter,

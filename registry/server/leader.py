@@ -38,10 +38,10 @@ from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.freeze import FREEZE_TOPIC
 from registry.state.kv import (
     RELEASES_TOPIC,
-    KvReap,
+    KvPurge,
     KvRelease,
     is_release_due,
-    next_reap_ms,
+    next_purge_ms,
 )
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
@@ -57,7 +57,7 @@ RETRY_SECONDS = 1.0
 STEP_DOWN_INTERVAL_S = 60.0
 
 #: How often expired tombstones are deleted. Consul uses the same interval.
-REAP_INTERVAL_SECONDS = 30.0
+PURGE_INTERVAL_SECONDS = 30.0
 
 
 Task = Callable[[], Coroutine[Any, Any, None]]
@@ -252,12 +252,12 @@ class Housekeeping:
                 await self._establish_level()
                 await restored.event.wait()
 
-    async def reap(self) -> None:
+    async def purge(self) -> None:
         """Periodically delete expired tombstones and lock delays."""
         while True:
-            due_ms = next_reap_ms(self._machine.reader)
+            due_ms = next_purge_ms(self._machine.reader)
             is_due = due_ms is not None and due_ms <= now_ms()
-            # After a failed reap, wait: it would fail again at once.
-            if is_due and not isinstance(await self._propose(KvReap()), Refused):
+            # After a failed purge, wait: it would fail again at once.
+            if is_due and not isinstance(await self._propose(KvPurge()), Refused):
                 continue
-            await asyncio.sleep(REAP_INTERVAL_SECONDS)
+            await asyncio.sleep(PURGE_INTERVAL_SECONDS)

@@ -20,7 +20,7 @@ from registry.calls.state import CommandCall, QueryCall
 from registry.errors import NoLeader, NotLeader, OutcomeUnknown, TokenNotFound
 from registry.server.consensus import Consensus
 from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
-from registry.server.writing.steps import WriteSteps
+from registry.server.writing.pipeline import WritePipeline
 from registry.state.base import (
     Command,
     Query,
@@ -49,7 +49,7 @@ class LocalCalls(Protocol):
 
 
 class WriteRouter(msgspec.Struct, frozen=True):
-    here: WriteSteps
+    here: WritePipeline
     forwarding: Forwarding
     machine: StateMachine
 

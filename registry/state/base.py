@@ -25,6 +25,7 @@ import msgspec
 
 from registry.acl.filtering import Filtered
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.enums import EventAction, ReadMode, RefusalKind, Resource, TimelineKind
 from registry.state.acl.declarations import unfiltered, validate_declared
 from registry.state.overlay import Overlay
 from registry.state.tables import PlainRows, index_row
@@ -32,7 +33,6 @@ from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import TimeMs
-from registry.words import EventAction, ReadMode, RefusalKind, Resource, TimelineKind
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -291,7 +291,7 @@ class NeededStep(NamedTuple):
     """Declares that the leader must let a feature process `commands` before it proposes them.
 
     State modules are loaded even for a disabled feature. So a leader without the feature knows that
-    this step is missing, and refuses the commands (`registry.server.writing.steps`).
+    this step is missing, and refuses the commands (`registry.server.writing.pipeline`).
     """
 
     name: str  # the name of the processing step
@@ -315,8 +315,8 @@ class Refused(msgspec.Struct, frozen=True, tag=True):
 WOULD_SUCCEED: Final = Refused("", "dry-run")
 
 
-class Kept(msgspec.Struct, frozen=True, kw_only=True):
-    """Declares that agents may cache the results of a query: `kept = Kept()`.
+class CachePolicy(msgspec.Struct, frozen=True, kw_only=True):
+    """Declares that agents may cache the results of a query: `cache_policy = CachePolicy()`.
 
     Agents then cache its responses, merge equal blocking reads, and may keep a *view*: a copy of
     the result that the servers keep current. The query's `authorize` must not depend on the state,
@@ -371,7 +371,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
     #: that `run` returns (`registry.state.subjects`).
     uses_subject_index: ClassVar[bool] = False
     #: How agents may cache the results; None = not at all. Subclasses do not inherit this.
-    kept: ClassVar[Kept | None] = None
+    cache_policy: ClassVar[CachePolicy | None] = None
 
     #: Consul's name for the request, in metrics and logs; "" = the name of the class.
     rpc_name: ClassVar[str] = ""
@@ -393,9 +393,11 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
                     f"{cls.__name__} would keep the rows that a token may not read: "
                     "filter them in `run_as` while you scan, or make it a `Listing`"
                 )
-        cls.kept = vars(cls).get("kept")
-        if cls.kept and not cls._can_block():
-            raise TypeError(f"{cls.__name__} is kept, so it must declare `waits_for` or `topics`")
+        cls.cache_policy = vars(cls).get("cache_policy")
+        if cls.cache_policy and not cls._can_block():
+            raise TypeError(
+                f"{cls.__name__} has a cache policy, so it must declare `waits_for` or `topics`"
+            )
 
     @classmethod
     def _filters_a_finished_list(cls) -> bool:

@@ -12,7 +12,7 @@ from registry.state.acl.declarations import (
     any_token,
     unfiltered,
 )
-from registry.state.base import Kept, Listing, Rows
+from registry.state.base import CachePolicy, Listing, Rows
 from registry.state.kv import ENTRIES, KvPair, decode_entry, list_entries, prefix_index, table_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
@@ -59,7 +59,7 @@ class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
     prefix: bytes = b""
 
     rpc_name = "KVS.List"
-    kept = Kept()
+    cache_policy = CachePolicy()
     authorize = any_token
     visible = unfiltered
 
@@ -130,7 +130,7 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
     separator: bytes = b""
 
     rpc_name = "KVS.ListKeys"
-    kept = Kept()
+    cache_policy = CachePolicy()
     authorize = any_token
     visible = unfiltered
 

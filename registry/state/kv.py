@@ -36,12 +36,21 @@ from typing import Final
 import msgspec
 
 from registry.characters import fold
+from registry.enums import Verb
 from registry.state.acl.declarations import (
     needs,
     servers_only,
     unfiltered,
 )
-from registry.state.base import Command, Kept, Query, ReadResult, T_co, Transaction, max_index
+from registry.state.base import (
+    CachePolicy,
+    Command,
+    Query,
+    ReadResult,
+    T_co,
+    Transaction,
+    max_index,
+)
 from registry.state.indexes import last_indexes
 from registry.state.invariants import Invariants, assert_keys
 from registry.state.level import LEVEL_TOPIC, state_level
@@ -57,7 +66,6 @@ from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
 from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.fields.bounds import Unsigned
-from registry.words import Verb
 
 #: How long a deleted key's tombstone is kept. Meanwhile it counts for the index of listings.
 TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
@@ -74,8 +82,8 @@ DATED_DELAYS: Final = ""
 #: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
 LOCK_DELAY_MAX_MS: Final = 60 * 1000
 
-#: The most rows that one `KvReap` removes, so that other commands do not wait long.
-REAP_MAX: Final = 1024
+#: The most rows that one `KvPurge` removes, so that other commands do not wait long.
+PURGE_MAX: Final = 1024
 
 #: A tree with more keys than this is deleted as one range, which takes the same time for any size.
 #: Smaller trees are deleted key by key, because many deleted ranges make a store slow to read. Both
@@ -90,7 +98,7 @@ _SKIP_AFTER: Final = 16
 
 _INDEX = "kvs"
 #: The name under which the highest index of any expired tombstone is stored.
-_REAPED_INDEX = "kvs-reaped"
+_PURGED_INDEX = "kvs-reaped"
 
 ENTRIES = STATE + encode_parts("kv")
 _TOMBSTONES = STATE + encode_parts("kv-tombstones")
@@ -110,7 +118,7 @@ LOCKS_TOPIC: Final = table_topic("kv-locks")
 RELEASES_TOPIC: Final = table_topic("kv-releases")
 
 #: Touched when tombstones are removed, which can lower the index of any listing.
-REAPED_TOPIC: Final = table_topic("kv-tombstones")
+PURGED_TOPIC: Final = table_topic("kv-tombstones")
 
 #: Touched when a lock delay starts, together with `(*_DELAYS_TOPIC, session)`.
 _DELAYS_TOPIC: Final[Topic] = ("lock-delay",)
@@ -256,7 +264,7 @@ def _unknown_index(reader: Reader) -> int:
     It is the index of the newest expired tombstone, so it is at least as high as any forgotten
     deletion.
     """
-    return max_index(reader, _REAPED_INDEX)
+    return max_index(reader, _PURGED_INDEX)
 
 
 def _trees_index(reader: Reader, key: bytes) -> int:
@@ -520,10 +528,10 @@ def _delay_key(tx: Transaction, key: bytes, session: bytes, release: LockRelease
         delay_lock(tx, key, release.delayed_until_ms)
     elif tx.get(_TIMERS + session) is not None:
         tx.put(_DELAYED + key, session)
-        _reap_delayed_later(tx, key)
+        _purge_delayed_later(tx, key)
 
 
-def _reap_delayed_later(tx: Transaction, key: bytes) -> None:
+def _purge_delayed_later(tx: Transaction, key: bytes) -> None:
     tx.put(_EXPIRY + encode_u64(tx.now_ms + TOMBSTONE_TTL_MS) + _DELAYED_DUE + key, b"")
 
 
@@ -775,8 +783,8 @@ class KvEndDelay(Command[None], tag="kv-end-delay", frozen=True, kw_only=True):
             tx.delete(_TIMERS + self.session.encode())
 
 
-class KvReap(Command[int], tag="kv-reap", frozen=True, kw_only=True):
-    """Remove expired tombstones and lock delays. Returns their number, at most `REAP_MAX`.
+class KvPurge(Command[int], tag="kv-reap", frozen=True, kw_only=True):
+    """Remove expired tombstones and lock delays. Returns their number, at most `PURGE_MAX`.
 
     This can lower the index of a listing, which clients must handle. It wakes no readers.
     Giving every listing at least `_unknown_index` would prevent the fall. But then a deletion
@@ -787,14 +795,14 @@ class KvReap(Command[int], tag="kv-reap", frozen=True, kw_only=True):
 
     def apply(self, tx: Transaction) -> int:
         stop = _EXPIRY + encode_u64(self.now_ms + 1)
-        rows = [key for key, _ in tx.scan(_EXPIRY, stop, limit=REAP_MAX)]
+        rows = [key for key, _ in tx.scan(_EXPIRY, stop, limit=PURGE_MAX)]
         for row in rows:
             tx.delete(row)
-            _reap(tx, row[len(_EXPIRY) + 8 :], self.now_ms)
+            _purge(tx, row[len(_EXPIRY) + 8 :], self.now_ms)
         return len(rows)
 
 
-def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
+def _purge(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     # Check the due time again: the key may have got a newer tombstone or lock delay since.
     kind = kind_and_key[:1]
     key = kind_and_key[1:]
@@ -804,7 +812,7 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
         return
     if kind == _DELAYED_DUE:
         if _has_timed_delay(tx, key):
-            _reap_delayed_later(tx, key)
+            _purge_delayed_later(tx, key)
         else:
             tx.delete(_DELAYED + key)
         return
@@ -812,11 +820,11 @@ def _reap(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     raw = tx.get(table + key)
     if raw is not None and (tombstone := _decode_tombstone(raw)).due_ms <= now_ms:
         tx.delete(table + key)
-        tx.raise_index(_REAPED_INDEX, tombstone.index)
-        tx.touch(REAPED_TOPIC)
+        tx.raise_index(_PURGED_INDEX, tombstone.index)
+        tx.touch(PURGED_TOPIC)
 
 
-def next_reap_ms(reader: Reader) -> int | None:
+def next_purge_ms(reader: Reader) -> int | None:
     """When the next tombstone or lock delay expires, in ms since 1970, or None."""
     for row, _ in rows_under(reader, _EXPIRY, limit=1):
         return decode_u64(row[:8])
@@ -832,7 +840,7 @@ class KvGet(Query[KvEntry | None], tag="kv-get", frozen=True, kw_only=True):
     key: bytes
 
     rpc_name = "KVS.Get"
-    kept = Kept()
+    cache_policy = CachePolicy()
     authorize = needs("key", "read", "key")
     visible = unfiltered
 

@@ -43,7 +43,7 @@ class AutopilotRecord(msgspec.Struct, frozen=True, kw_only=True):
     modify_index: int
 
 
-def settings_in_force(
+def effective_settings(
     configured: AutopilotSettings, record: AutopilotRecord | None
 ) -> AutopilotSettings:
     """The stored settings if there are any, otherwise the settings from the config files."""

@@ -10,6 +10,7 @@ from typing import Final, cast
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, READ_ALL, Permissions
+from registry.enums import Resource
 from registry.state.acl.declarations import (
     any_token,
     unfiltered,
@@ -30,7 +31,6 @@ from registry.state.recent import KEY_ROWS_MAX, LEADERSHIP, TOPIC_KINDS, Followe
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
 from registry.storage.store import Reader
 from registry.values.sizes import limits
-from registry.words import Resource
 
 
 class Changed(msgspec.Struct, frozen=True, array_like=True):

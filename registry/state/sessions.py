@@ -27,6 +27,7 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.enums import is_one_of
 from registry.state import kv
 from registry.state.acl.declarations import (
     any_token,
@@ -49,7 +50,6 @@ from registry.values.catalog import CRITICAL
 from registry.values.session import DELETE, RELEASE, Behavior, ServiceCheck, Session
 from registry.values.text.durations import MILLISECOND
 from registry.values.text.uuids import loose_uuid_error
-from registry.words import is_one_of
 
 _INDEX = "sessions"
 _NODES = STATE + encode_parts("session-nodes")

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from registry.acl.denials import explained
 from registry.acl.permissions import Permissions
+from registry.enums import Access, Verb
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
 from registry.state import kv, locks
 from registry.state.base import Command, Query, Refused, Transaction
@@ -47,7 +48,6 @@ from registry.values.fields.levels import Since
 from registry.values.sizes import limits
 from registry.values.text.quote import quote
 from registry.values.text.uuids import strict_uuid_error
-from registry.words import Access, Verb
 
 #: The highest number of operations in one transaction. It limits how long other commands wait.
 OPERATIONS_MAX: Final = limits.TRANSACTION.maximum

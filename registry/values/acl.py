@@ -6,8 +6,8 @@ from typing import Annotated, Final
 
 import msgspec
 
+from registry.enums import Access, Resource
 from registry.values.fields.bounds import Bound, TimeMs, Unsigned
-from registry.words import Access, Resource
 
 MANAGEMENT_POLICY_ID: Final = "00000000-0000-0000-0000-000000000001"
 MANAGEMENT_POLICY_NAME: Final = "global-management"

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import msgspec
 
+from registry.enums import InitialStatus, WatchKind
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.sizes.limits import CHECK_NAME
-from registry.words import InitialStatus, WatchKind
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -6,9 +6,9 @@ from typing import Final
 
 import msgspec
 
+from registry.enums import KnownStatus
 from registry.values.catalog import CRITICAL, PASSING, Check, InstanceHealth, Service, fold
 from registry.values.fields.bounds import TimeMs, Unsigned
-from registry.words import KnownStatus
 
 #: The type of a lease's check, and its output once the lease has lapsed.
 LEASE_TYPE: Final = "lease"

@@ -6,12 +6,12 @@ from typing import Final, Literal
 
 import msgspec
 
+from registry.enums import OpenEnum
 from registry.values.fields.bounds import Unsigned
 from registry.values.text.durations import HOUR
-from registry.words import Words
 
 #: What happens to the locked keys when their session ends.
-Behavior = Words[Literal["release", "delete"]]
+Behavior = OpenEnum[Literal["release", "delete"]]
 
 RELEASE: Final = "release"
 DELETE: Final = "delete"

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from registry.enums import Resource, WatchKind, is_one_of
 from registry.values.text.paths import key_path
-from registry.words import Resource, WatchKind, is_one_of
 
 #: How many event ids a watch remembers. This is more than an agent lists or gossip can resend.
 _SEEN_EVENTS_MAX = 2048

@@ -39,7 +39,7 @@ from registry.__main__ import main
 from registry.server import leader
 from registry.state import kv
 kv.TOMBSTONE_TTL_MS = 5000
-leader.REAP_INTERVAL_SECONDS = 1
+leader.PURGE_INTERVAL_SECONDS = 1
 raise SystemExit(main())
 """
 

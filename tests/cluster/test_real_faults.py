@@ -46,7 +46,7 @@ SEED = seed_from("REGISTRY_FAULT_SEED")
 CHOSEN = set(filter(None, os.environ.get("REGISTRY_FAULTS", "").split(",")))
 REPORT = Path(__file__).parents[2] / "build" / "faults.html"
 
-#: The shortest time for which all faults of a round are in force together.
+#: The shortest time for which all faults of a round are in effect together.
 OVERLAP_S_MIN = 2.0
 
 

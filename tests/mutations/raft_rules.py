@@ -19,9 +19,9 @@ RAFT_RULES = {
         _REGRESSION + "test_04_a_vote_is_kept_on_becoming_follower_in_the_same_term[with]",
     ),
     "S-3": Rule(
-        "promises (votes, acknowledgements) leave before they are durable",
+        "votes and acknowledgements leave before they are durable",
         [
-            (Replica.promise, "if is_durable:", "if True:"),
+            (Replica.send_when_durable, "if is_durable:", "if True:"),
             (
                 RaftCore._become_candidate,
                 "self._request_votes(pre=False, transfer=transfer)",
@@ -50,7 +50,7 @@ RAFT_RULES = {
         _REGRESSION + "test_10_a_single_server_acknowledges_after_its_own_sync[with]",
     ),
     "R-10": Rule(
-        "a server that may have forgotten its promises takes part at once",
+        "a server that may have forgotten its votes and entries takes part at once",
         [(RaftCore.__init__, "self._is_quarantined = quarantined", "self._is_quarantined = False")],
         _REGRESSION + "test_30_a_server_with_a_lost_disk_elects_no_leader_without_its_entries",
     ),
@@ -180,7 +180,7 @@ RAFT_RULES = {
         _REGRESSION + "test_13_the_lease_counts_from_the_sending_of_the_round",
     ),
     "R-37": Rule(
-        "a restarted server votes at once; a clock jump leaves the lease in force",
+        "a restarted server votes at once; a clock jump leaves the lease in effect",
         [
             (RaftCore.__init__, "config.stickiness_ticks if restarted else 0", "0"),
             (Leader.clock_jumped, "self.rounds.void_lease()", "pass"),
@@ -188,7 +188,7 @@ RAFT_RULES = {
         _REGRESSION + "test_15_a_restarted_server_waits_before_it_votes",
     ),
     "R-40": Rule(
-        "a truncated configuration stays in force",
+        "a truncated configuration stays in effect",
         [(Replica.truncate, "if self.configuration.index >= index:", "if False:")],
         _REGRESSION + "test_08_a_truncated_configuration_is_undone",
     ),
@@ -227,7 +227,7 @@ RAFT_RULES = {
         _REGRESSION + "test_23_a_learner_counts_in_no_quorum[with]",
     ),
     "R-48": Rule(
-        "the lease stays in force after leadership was offered to another server",
+        "the lease stays in effect after leadership was offered to another server",
         [(Leader.transfer, "self._is_lease_suspended = True", "pass")],
         _REGRESSION + "test_14_the_lease_ends_with_a_transfer[with]",
     ),

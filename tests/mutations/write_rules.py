@@ -3,8 +3,8 @@
 from typing import Any
 
 from mutations.rule import Rule
-from registry.server.build import _write_steps
 from registry.server.writing.missing import refusing_steps
+from registry.server.writing.pipeline import write_steps
 from registry.server.writing.retries import _retry
 from registry.server.writing.validation import Validation
 
@@ -15,7 +15,7 @@ _RENEW = 'WriteStep("renew in memory"'
 
 def _moved(step: str, *, before: str) -> list[tuple[Any, str, str]]:
     indent = "        "  # other lines name the guards too
-    return [(_write_steps, indent + step, ""), (_write_steps, before, f"{step} {before}")]
+    return [(write_steps, indent + step, ""), (write_steps, before, f"{step} {before}")]
 
 
 WRITE_RULES = {

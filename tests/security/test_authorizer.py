@@ -38,7 +38,7 @@ from registry.state.acl.declarations import any_token
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.kv import KvEndDelay, KvGet, KvReap, KvRelease, KvSet
+from registry.state.kv import KvEndDelay, KvGet, KvPurge, KvRelease, KvSet
 from registry.state.level import RaiseLevel
 from registry.values.catalog import Service
 from registry.values.encryption.gossip_keys import KeyOperation
@@ -194,7 +194,7 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
 async def test_no_token_can_propose_internal_commands(server: Guarded) -> None:
     forged = Rechecked(command=Deregister(node="a"), writes=("node:a",))
     async with server.rpc() as rpc:
-        for command in (KvReap(), KvRelease(), KvEndDelay(session=""), RaiseLevel(to=4), forged):
+        for command in (KvPurge(), KvRelease(), KvEndDelay(session=""), RaiseLevel(to=4), forged):
             with pytest.raises(PermissionDenied):
                 await CommandCall(hop=1, command=command).send(with_token(rpc, ROOT))
 

@@ -82,7 +82,7 @@ def test_appconfig_needs_read_secret(world: World) -> None:
 
 def test_no_cache_or_view_may_keep_the_result_of_a_query_that_decrypts() -> None:
     decrypting = [each for each in SCHEMA.queries if issubclass(each, SecretsQuery)]
-    assert {each.kept for each in decrypting} == {None}
+    assert {each.cache_policy for each in decrypting} == {None}
 
 
 def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(

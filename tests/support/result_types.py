@@ -82,7 +82,7 @@ class WrongCommand(Command[int], frozen=True):
 async def reads_keep_the_type(caller: Caller, query: KvGet, options: ReadOptions) -> None:
     assert_type((await caller.read(query, options)).value, KvEntry | None)
     assert_type((await reading.read(caller, query, options)).value, KvEntry | None)
-    assert_type((await reading.read_kept(caller, query, options)).result.value, KvEntry | None)
+    assert_type((await reading.read_cached(caller, query, options)).result.value, KvEntry | None)
     assert_type((await caller.views.open(query, "")).result.value, KvEntry | None)
 
 

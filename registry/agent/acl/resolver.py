@@ -40,6 +40,7 @@ from registry.agent.acl.used_permissions import UsedPermissions
 from registry.agent.clock import Clock, LoopClock, pause
 from registry.agent.protocols import Backend
 from registry.config.values import AgentConfig
+from registry.enums import ReadMode
 from registry.errors import (
     NoLeader,
     NotServing,
@@ -58,13 +59,12 @@ from registry.values.reporting.publisher import Publisher
 from registry.values.reporting.recorder import NullRecorder, Recorder
 from registry.values.sizes.bounded_dict import BoundedDict
 from registry.values.text.durations import SECOND
-from registry.words import ReadMode
 
 logger = logging.getLogger("registry.agent")
 
 #: Size limit of the token cache. Invalid tokens are not cached, so a client that guesses tokens
 #: cannot evict valid ones.
-KEPT_MAX: Final = 4096
+CACHED_MAX: Final = 4096
 #: Time limit of one blocking read that waits for a change of permissions.
 WAIT_MS: Final = 60_000
 #: Pause before a failed blocking read for permission changes is retried.
@@ -93,7 +93,7 @@ _ONLY_READS: Final = Permissions(
 )
 
 
-class _Kept(msgspec.Struct, frozen=True):
+class _CacheEntry(msgspec.Struct, frozen=True):
     grant: Grant
     permissions: Permissions
     read_at: float  # on the monotonic clock
@@ -138,7 +138,7 @@ class TokenResolver:
         self._clock = clock or LoopClock()
         self._used_permissions = used_permissions
         self._master_permissions = _master_permissions(config.node_name)
-        self._kept = BoundedDict[str, _Kept](KEPT_MAX)
+        self._cache = BoundedDict[str, _CacheEntry](CACHED_MAX)
         #: The Raft index of the latest ACL change that this agent has seen.
         self._acl_index = 0
         self._log_limiter = LogLimiter(period_s=WARNING_INTERVAL_S, clock=self._clock.monotonic)
@@ -170,9 +170,9 @@ class TokenResolver:
         """End all lookups as if no server had answered. The next request starts a new lookup."""
         for token, ended in self._renewing.items():
             if token in self._overtaken:
-                self._kept.pop(token, None)
-            elif kept := self._kept.get(token):
-                self._kept[token] = replace(kept, down_until=self._clock.monotonic() + OUTAGE_S)
+                self._cache.pop(token, None)
+            elif cached := self._cache.get(token):
+                self._cache[token] = replace(cached, down_until=self._clock.monotonic() + OUTAGE_S)
             ended.set()
         self._renewing.clear()
         self._overtaken.clear()
@@ -201,13 +201,13 @@ class TokenResolver:
         answer is not cached, allows only reading, and is ignored if this agent has seen a later ACL
         change.
         """
-        kept = self._kept.get(token)
-        is_fresh = kept is not None and self._clock.monotonic() < kept.fresh_until
+        cached = self._cache.get(token)
+        is_fresh = cached is not None and self._clock.monotonic() < cached.fresh_until
         policy = self._acl.down_policy
         extends = policy == "async-cache" or (for_cache_hit and policy == "extend-cache")
         is_cut_off = for_cache_hit and self._age_in_outage_s(token) is not None
-        never_waits = is_cut_off or (kept is not None and extends)
-        never_waits = never_waits or (policy != "deny" and self._is_unanswered(kept))
+        never_waits = is_cut_off or (cached is not None and extends)
+        never_waits = never_waits or (policy != "deny" and self._is_unanswered(cached))
         if self._is_server or is_fresh or never_waits or self._tokens.is_recovery(token):
             return await self.permissions(token, for_cache_hit=for_cache_hit)
         try:
@@ -222,7 +222,7 @@ class TokenResolver:
         if found.known_leader or found.index < self._acl_index:
             return await self.permissions(token)
         grant = found.value
-        kept = self._kept.get(token)
+        cached = self._cache.get(token)
         if (known := self._last_grant(token)) is not None and known[0] != grant:
             self.forget(token)
             self.grant_changes.publish(token)
@@ -230,8 +230,8 @@ class TokenResolver:
             raise TokenNotFound
         if policy == "deny":
             return self._while_down(token, NoLeader())
-        if kept is not None and kept.grant == grant:
-            return kept.permissions
+        if cached is not None and cached.grant == grant:
+            return cached.permissions
         return CommonPermissions(self._compile(grant, token), _ONLY_READS)
 
     def prefetch(self, token: str, age_s_min: float = 0) -> None:
@@ -239,8 +239,8 @@ class TokenResolver:
 
         The answer does not count as fresh: the token's next request still asks a server.
         """
-        kept = self._kept.get(token)
-        is_due = kept is None or self._clock.monotonic() >= kept.read_at + age_s_min
+        cached = self._cache.get(token)
+        is_due = cached is None or self._clock.monotonic() >= cached.read_at + age_s_min
         if is_due and token not in self._renewing:
             self._prefetching.add(token)
             self._start_renewal(token)
@@ -254,21 +254,21 @@ class TokenResolver:
         is_denied = is_old and self._acl.down_policy == "deny"
         if is_denied or grant.is_expired(self._clock.wall() * 1000):
             return NO_PERMISSIONS
-        if (kept := self._kept.get(token)) is not None:
-            return kept.permissions
+        if (cached := self._cache.get(token)) is not None:
+            return cached.permissions
         return self._compile(grant, token)
 
     def grant_of(self, token: str) -> tuple[Grant, float] | None:
         """Return the token's cached grant and the monotonic time at which it was read, or None."""
-        kept = self._kept.get(token)
-        return None if kept is None else (kept.grant, kept.read_at)
+        cached = self._cache.get(token)
+        return None if cached is None else (cached.grant, cached.read_at)
 
     def _last_grant(self, token: str) -> tuple[Grant, float] | None:
         return self.grant_of(token) or self._stored_grant(token)
 
     def known_tokens(self) -> list[str]:
         """Return the tokens with a cached grant, the latest first."""
-        return list(self._kept)[::-1]
+        return list(self._cache)[::-1]
 
     def implicit_tokens(self) -> list[str]:
         """Return the tokens used for DNS questions and for HTTP requests without a token."""
@@ -279,24 +279,24 @@ class TokenResolver:
 
         The new permissions are fetched at once, in case the servers are down at the next request.
         """
-        was_kept = self._kept.pop(token, None) is not None
+        was_cached = self._cache.pop(token, None) is not None
         if token in self._renewing:
             self._overtaken.add(token)
-        elif was_kept:
+        elif was_cached:
             self._start_renewal(token)
 
     async def _resolve(self, token: str, for_cache_hit: bool) -> Permissions:
         if self._tokens.is_recovery(token):
             return self._master_permissions
-        kept = self._kept.get(token)
-        if kept is not None and not self._is_server:
-            is_fresh = self._clock.monotonic() < kept.fresh_until
+        cached = self._cache.get(token)
+        if cached is not None and not self._is_server:
+            is_fresh = self._clock.monotonic() < cached.fresh_until
             if is_fresh or self._acl.down_policy == "async-cache":
                 if not is_fresh:
                     self._start_renewal(token)
                 self._count("acl.token.cache_hit")
-                return self._unexpired(kept)
-        if for_cache_hit and (known := await self._without_waiting(token, kept)) is not None:
+                return self._unexpired(cached)
+        if for_cache_hit and (known := await self._without_waiting(token, cached)) is not None:
             return known
         self._count("acl.token.cache_miss")
         try:
@@ -309,7 +309,7 @@ class TokenResolver:
             raise
         except Unavailable as error:
             return self._while_down(token, error)
-        return self._unexpired(self._kept.get(token))
+        return self._unexpired(self._cache.get(token))
 
     def _may_extend(self, token: str) -> bool:
         """Whether the token's last known permissions may be used if a lookup is slow.
@@ -319,14 +319,16 @@ class TokenResolver:
         known = self._stored_grant(token) if self._is_server else self._last_grant(token)
         return known is not None and self._acl.down_policy != "deny"
 
-    def _is_unanswered(self, kept: _Kept | None) -> bool:
-        return kept is not None and self._clock.monotonic() < max(kept.down_until, kept.slow_until)
+    def _is_unanswered(self, cached: _CacheEntry | None) -> bool:
+        return cached is not None and self._clock.monotonic() < max(
+            cached.down_until, cached.slow_until
+        )
 
     async def _is_renewed_soon(self, token: str) -> bool:
         """Look a known token up, and return whether a server answered quickly. If not, the lookup
         continues in the background.
         """
-        is_unanswered = self._is_unanswered(self._kept.get(token))
+        is_unanswered = self._is_unanswered(self._cache.get(token))
         if is_unanswered and token in self._renewing:
             return False
         # Wait only briefly if the previous lookup got no answer, unless the down policy is `allow`,
@@ -336,10 +338,10 @@ class TokenResolver:
             async with asyncio.timeout(OUTAGE_WAIT_S if is_brief else KNOWN_WAIT_S):
                 await self._look_up(token)
                 return True
-        if (kept := self._kept_or_stored(token)) is None:  # the token was forgotten meanwhile
+        if (cached := self._cached_or_stored(token)) is None:  # the token was forgotten meanwhile
             await self._look_up(token)
             return True
-        self._kept[token] = replace(kept, slow_until=self._clock.monotonic() + OUTAGE_S)
+        self._cache[token] = replace(cached, slow_until=self._clock.monotonic() + OUTAGE_S)
         self._start_renewal(token)
         return False
 
@@ -349,9 +351,9 @@ class TokenResolver:
         A client can cause such a delay on purpose. So the down policy `allow` grants nothing extra
         until a lookup has really failed.
         """
-        kept = self._kept[token]
-        permissions = self._unexpired(kept)
-        if self._clock.monotonic() < kept.down_until:
+        cached = self._cache[token]
+        permissions = self._unexpired(cached)
+        if self._clock.monotonic() < cached.down_until:
             return self._while_down(token, NoLeader())
         if self._acl.down_policy == "allow":
             permissions = CommonPermissions(permissions, _DOWN_ALLOWED)
@@ -359,17 +361,17 @@ class TokenResolver:
             permissions.accessor = ""
         return permissions
 
-    def _kept_or_stored(self, token: str) -> _Kept | None:
+    def _cached_or_stored(self, token: str) -> _CacheEntry | None:
         """Return the cached grant, or else load the grant of the agent's last run into the cache.
 
         Call this only after no server has answered.
         """
-        if token not in self._kept and (stored := self._stored_grant(token)):
+        if token not in self._cache and (stored := self._stored_grant(token)):
             grant, at_s = stored
-            self._kept[token] = _Kept(grant, self._compile(grant, token), at_s, -math.inf)
-        return self._kept.get(token)
+            self._cache[token] = _CacheEntry(grant, self._compile(grant, token), at_s, -math.inf)
+        return self._cache.get(token)
 
-    async def _without_waiting(self, token: str, kept: _Kept | None) -> Permissions | None:
+    async def _without_waiting(self, token: str, cached: _CacheEntry | None) -> Permissions | None:
         """Return the token's permissions for a cached read, waiting at most briefly for a server.
 
         Returns None if the caller must do a normal lookup. The result never exceeds the token's
@@ -377,31 +379,31 @@ class TokenResolver:
         """
         policy = self._acl.down_policy
         age_s = self._age_in_outage_s(token)
-        if self._is_server or (age_s is None and (kept is None or policy != "extend-cache")):
+        if self._is_server or (age_s is None and (cached is None or policy != "extend-cache")):
             return None
         renewed = self._start_renewal(token)
-        is_down = age_s or (kept is not None and self._clock.monotonic() < kept.down_until)
+        is_down = age_s or (cached is not None and self._clock.monotonic() < cached.down_until)
         has_ended = not is_down and await is_set_within(renewed, CACHE_HIT_WAIT_S)
-        latest = self._kept.get(token)
+        latest = self._cache.get(token)
         has_failed = latest is not None and self._clock.monotonic() < latest.down_until
         if has_ended and not has_failed:
             # If a server refused the lookup, the grant was not renewed, and no down policy applies.
-            is_renewed = latest is not None and (kept is None or latest.read_at > kept.read_at)
+            is_renewed = latest is not None and (cached is None or latest.read_at > cached.read_at)
             return self._unexpired(latest) if is_renewed else None
         if latest is None or policy == "deny":
             return None if age_s is None else self.last_permissions(token)
         return self._unexpired(latest)
 
-    def _left_ms(self, kept: _Kept | None) -> float:
+    def _left_ms(self, cached: _CacheEntry | None) -> float:
         """Return the time until the token expires."""
-        if kept is None or not kept.grant.expires_ms:
+        if cached is None or not cached.grant.expires_ms:
             return math.inf
-        return kept.grant.expires_ms - self._clock.wall() * 1000
+        return cached.grant.expires_ms - self._clock.wall() * 1000
 
-    def _unexpired(self, kept: _Kept | None) -> Permissions:
-        if kept is None or self._left_ms(kept) <= 0:
+    def _unexpired(self, cached: _CacheEntry | None) -> Permissions:
+        if cached is None or self._left_ms(cached) <= 0:
             raise TokenNotFound
-        return kept.permissions
+        return cached.permissions
 
     def _while_down(self, token: str, error: Unavailable) -> Permissions:
         if self._is_server and isinstance(error, NotServing):
@@ -411,9 +413,9 @@ class TokenResolver:
             logger.warning("cannot resolve tokens: down_policy=%s error=%s", policy, error)
         if policy == "allow":
             return _DOWN_ALLOWED
-        if policy == "deny" or (kept := self._kept_or_stored(token)) is None:
+        if policy == "deny" or (cached := self._cached_or_stored(token)) is None:
             return NO_PERMISSIONS
-        return self._unexpired(kept)
+        return self._unexpired(cached)
 
     # Asking servers
 
@@ -424,7 +426,7 @@ class TokenResolver:
         server without a leader, this also raises `NoLeader`, so that the down policy applies.
         """
         query = ResolveToken(secret=token)
-        wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._kept.get(token))))) + 1
+        wait_ms = int(max(0, min(WAIT_MS, self._left_ms(self._cache.get(token))))) + 1
         mode: ReadMode = "stale" if self._is_server else "default"
         options = ReadOptions(mode=mode, min_index=index, wait_ms=wait_ms)
         found = await self._backend.read(query, options, "")
@@ -451,26 +453,26 @@ class TokenResolver:
             await self._look_up(token)
         except RegistryError as error:  # the next request tries again
             is_outage = isinstance(error, Unavailable) and not isinstance(error, Overloaded)
-            if kept := self._kept.get(token):
+            if cached := self._cache.get(token):
                 until_s = self._clock.monotonic() + OUTAGE_S if is_outage else -math.inf
-                self._kept[token] = replace(kept, down_until=until_s, slow_until=-math.inf)
+                self._cache[token] = replace(cached, down_until=until_s, slow_until=-math.inf)
         if token in self._overtaken:  # the token changed during the lookup
-            self._kept.pop(token, None)
+            self._cache.pop(token, None)
             self._renewals.put_nowait(token)
         else:
             self._prefetching.discard(token)
             self._renewing.pop(token).set()
 
     def _keep(self, token: str, grant: Grant | None) -> None:
-        before = self._kept.pop(token, None)
+        before = self._cache.pop(token, None)
         if grant is not None:
-            self._kept[token] = self._renewed(token, grant, before)
+            self._cache[token] = self._renewed(token, grant, before)
         if before and before.grant == grant:
             self.confirmations.publish(token)
         elif before or grant or self._stored_grant(token):
             self.grant_changes.publish(token)
 
-    def _renewed(self, token: str, grant: Grant, before: _Kept | None) -> _Kept:
+    def _renewed(self, token: str, grant: Grant, before: _CacheEntry | None) -> _CacheEntry:
         permissions = (
             before.permissions if before and before.grant == grant else self._compile(grant, token)
         )
@@ -478,7 +480,7 @@ class TokenResolver:
         fresh_until = now_s + self._ttl_s(grant)
         if token in self._prefetching:
             fresh_until = before.fresh_until if before else -math.inf
-        return _Kept(grant, permissions, now_s, fresh_until)
+        return _CacheEntry(grant, permissions, now_s, fresh_until)
 
     def _ttl_s(self, grant: Grant) -> float:
         acl = self._acl
@@ -510,9 +512,9 @@ class TokenResolver:
         listeners = self._listeners[token]
         listeners[changed] = permissions
         if (
-            (kept := self._kept.get(token))
+            (cached := self._cache.get(token))
             and permissions.accessor
-            and kept.permissions is not permissions
+            and cached.permissions is not permissions
         ):
             changed()
         try:
@@ -544,7 +546,7 @@ class TokenResolver:
                 try:
                     seen, index = index, 0
                     index = await self._look_up(token, seen)
-                    permissions = self._unexpired(self._kept.get(token))
+                    permissions = self._unexpired(self._cache.get(token))
                 except Unavailable as error:
                     permissions = self._while_down(token, error)
             self._announce(token, permissions)

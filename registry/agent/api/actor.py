@@ -23,6 +23,7 @@ from registry.agent import reading
 from registry.agent.api.arguments import name_bytes
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
+from registry.enums import Access, Resource
 from registry.errors import (
     CommandRefused,
     Corrupt,
@@ -39,7 +40,6 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
 from registry.values.text.durations import SECOND
-from registry.words import Access, Resource
 
 V = TypeVar("V")
 T = TypeVar("T")

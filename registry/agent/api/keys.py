@@ -9,11 +9,11 @@ import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import name_bytes, value_bytes
+from registry.enums import Access
 from registry.errors import Rejected, TooLarge, TransactionFailed
 from registry.plugin_api import Entry, KeyOperation, Read
 from registry.state import kv, locks, txn
 from registry.state.key_listings import KvKeys, KvList
-from registry.words import Access
 
 
 def _text(key: bytes) -> str:

@@ -18,10 +18,10 @@ from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import STATUSES, service_warnings, validate_service
 from registry.config.validation_report import of_warning, warning_lines
+from registry.enums import is_one_of
 from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
 from registry.values.definitions import ServiceDefinition
-from registry.words import is_one_of
 
 logger = logging.getLogger("registry.agent")
 

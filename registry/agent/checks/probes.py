@@ -9,7 +9,7 @@ Three limits apply, each first come, first served:
 * All running probes share the file descriptors that are reserved for checks.
 * Checks whose previous run was slow may take only three quarters of these slots, so that hanging
   targets leave room for the others.
-* Only a few probes may be "young", which means started a moment ago and not yet finished. So checks
+* Only a few probes may be starting at once: begun a moment ago, and not yet finished. So checks
   that are due together flood neither the event loop nor a target's backlog.
 """
 
@@ -33,9 +33,9 @@ from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-#: At most `YOUNG_MAX` running probes may have started within the last `YOUNG_S`.
-YOUNG_MAX = 64
-YOUNG_S = 0.025
+#: At most `STARTING_MAX` running probes may have started within the last `STARTING_S`.
+STARTING_MAX = 64
+STARTING_S = 0.025
 #: A run that takes this long, or its whole timeout, is slow.
 SLOW_S = 1.0
 #: A result that is delayed by more than this indicates that the agent is overloaded.
@@ -54,7 +54,7 @@ class Probes:
         in_flight_max = open_files.outgoing_max("checks")
         self._slow = asyncio.Semaphore(in_flight_max * 3 // 4)
         self._in_flight = asyncio.Semaphore(in_flight_max)
-        self._young = asyncio.Semaphore(YOUNG_MAX)
+        self._start_slots = asyncio.Semaphore(STARTING_MAX)
         metrics.declare(["agent.checks.late"])
         self._late = metrics.counter("agent.checks.late")
         self._last_late_at = -math.inf
@@ -81,8 +81,8 @@ class Probes:
             # Try a second time if the check failed while the agent was stalled. The stall may be
             # the cause: the target drops an idle connection, or a library's own timeout fires.
             for _ in range(2):
-                await self._young.acquire()
-                began, youth = clock.monotonic(), _Youth(self._young, clock)
+                await self._start_slots.acquire()
+                began, slot = clock.monotonic(), _StartSlot(self._start_slots, clock)
                 timeout = TargetTimeout(timeout_ns / SECOND, clock)
                 try:
                     result = await _run_once(runner, check_id, timeout_ns, timeout, has_failed)
@@ -90,7 +90,7 @@ class Probes:
                     self._note_late(check_id, str(error))
                     return None, was_slow
                 finally:
-                    youth.end()
+                    slot.end()
                 if result.status != CRITICAL or timeout.lost_s <= LATE_S or timeout.has_expired:
                     break
         if (late_s := began - due + timeout.lost_s) > LATE_S:
@@ -106,13 +106,13 @@ class Probes:
         self._last_late_at = now
 
 
-class _Youth:
-    """Counts a probe towards `YOUNG_MAX`, until `YOUNG_S` has passed or `end` is called."""
+class _StartSlot:
+    """Counts a probe towards `STARTING_MAX`, until `STARTING_S` has passed or `end` is called."""
 
     def __init__(self, slots: asyncio.Semaphore, clock: Clock) -> None:
         self._slots = slots
         self._has_ended = False
-        self._timer = clock.call_later(YOUNG_S, self.end)
+        self._timer = clock.call_later(STARTING_S, self.end)
 
     def end(self) -> None:
         if not self._has_ended:

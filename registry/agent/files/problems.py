@@ -13,9 +13,9 @@ from registry.agent.consul_import import consul_import
 from registry.agent.local.persistence import stored_checks, stored_services
 from registry.agent.local.preparing import (
     complete_check,
+    critical_placeholder,
     prepare_check,
     service_checks,
-    stand_in,
     stored_readings,
 )
 from registry.agent.records import FROM_API, FROM_FILE
@@ -33,7 +33,7 @@ class Problem(NamedTuple):
     """An error with its file and line, and the critical check that shows it on a service."""
 
     error: ConfigError
-    stand_in: CheckDefinition | None = None
+    placeholder: CheckDefinition | None = None
     #: False if the cause is a plugin that cannot be loaded.
     is_of_file: bool = True
 
@@ -66,7 +66,7 @@ class DefinitionValidator:
             if broken and check.plugin_type and not self.plugins.check_type(check.plugin_type):
                 reason = f'there is no check type "{check.plugin_type}", and the plugin {broken}'
                 error = ConfigError(f"{reason} cannot be loaded", file=place)
-                yield Problem(error, stand_in(check, error), is_of_file=False)
+                yield Problem(error, critical_placeholder(check, error), is_of_file=False)
                 continue
             try:
                 validate_script_permission(check, "file", self.config)
@@ -74,7 +74,7 @@ class DefinitionValidator:
                     prepare_check(check, FROM_FILE, self.config, self.plugins.check_type)
             except (Rejected, ConfigError) as cause:
                 error = ConfigError(str(cause), file=place, field=f"check {check.id}")
-                yield Problem(error, stand_in(check, error))
+                yield Problem(error, critical_placeholder(check, error))
 
     def unusable_stored_checks(
         self, loaded: LoadedConfig
@@ -140,7 +140,9 @@ def lost_checks(loaded: LoadedConfig) -> Iterator[Problem]:
             continue
         reason = f"a check in {winner_place} has the same id; give each check its own id"
         error = ConfigError(reason, file=place, field=f"check {check.id}")
-        critical = replace(stand_in(check, error), id=f"_conflict:{check.service_id}:{check.id}")
+        critical = replace(
+            critical_placeholder(check, error), id=f"_conflict:{check.service_id}:{check.id}"
+        )
         # A critical check of the node would take all of its services out of discovery.
         yield Problem(error, critical if check.service_id else None)
 

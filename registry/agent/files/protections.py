@@ -1,4 +1,4 @@
-"""Stores the protections in force in the data directory (`registry.config.protections`)."""
+"""Stores the protections in effect in the data directory (`registry.config.protections`)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def store_protections(directory: Path, protections: Protections) -> None:
         replace_private_file(directory / PROTECTIONS_FILE, msgspec.json.encode(protections))
         sync_directory(directory)
     except OSError as error:
-        logger.warning("cannot store which protections are in force: error=%s", error)
+        logger.warning("cannot store which protections are in effect: error=%s", error)
 
 
 def stored_protections(config: AgentConfig) -> Protections:

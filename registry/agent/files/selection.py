@@ -1,4 +1,4 @@
-"""Selects the version of each configuration file that is in force: the current or the last good."""
+"""Selects the version of each configuration file to apply: the current one, or the last good."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from registry.agent.files.kept import lost_settings, stored_versions
+from registry.agent.files.last_good import lost_settings, stored_versions
 from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
 from registry.agent.files.protections import stored_protections
 from registry.config.error_collector import ErrorCollector
-from registry.config.files import ConfigSource, Content, FileFault, FilesInForce, placeholder
+from registry.config.files import AppliedFiles, ConfigSource, Content, FileFault, placeholder
 from registry.config.flags import AgentFlags
 from registry.config.loading import (
     LoadedConfig,
@@ -38,6 +39,16 @@ HALF_WRITTEN_S = 30.0
 _NAME = re.compile(r'\bname"?\s*[:=]\s*"([\w.-]+)"', re.IGNORECASE)
 
 
+class _Reading(NamedTuple):
+    """The definitions in one choice of versions, and what is wrong with them."""
+
+    sources: Sequence[ConfigSource]
+    loaded: LoadedConfig
+    errors: list[ConfigError]
+    unusable_checks: list[Problem]  # the agent would run a critical placeholder for each
+    can_run: bool
+
+
 class FileSelection:
     """One reading of the files. Call `settings`, configure the plugins, then call `definitions`.
 
@@ -46,20 +57,20 @@ class FileSelection:
     """
 
     def __init__(
-        self, flags: AgentFlags, plugins: Plugins, before: FilesInForce | None = None
+        self, flags: AgentFlags, plugins: Plugins, before: AppliedFiles | None = None
     ) -> None:
         self._flags = flags
         self._plugins = plugins
         formats = file_formats(plugins)
         errors = ErrorCollector()
         sources = read_sources(flags, formats, errors)
-        kept = before.versions if before else stored_versions(flags, formats, sources)
+        last_good = before.versions if before else stored_versions(flags, formats, sources)
         #: Whether this is the first start in its data directory, which any faulty file stops.
-        self.is_strict = kept is None
+        self.is_strict = last_good is None
         self._is_start = before is None
-        self._kept = kept or {}
+        self._last_good = last_good or {}
         self._sources = list(self._with_unlisted(sources))
-        lost = lost_settings(flags.paths, self._sources, self._kept)
+        lost = lost_settings(flags.paths, self._sources, self._last_good)
         skipped = sorted(lost.keys() - {each.name for each in self._sources})
         self._sources += (placeholder(name, Content.UNREADABLE) for name in skipped)
         self._by_name = {escape_bytes(each.name): each for each in self._sources}
@@ -74,10 +85,10 @@ class FileSelection:
         are_known = all(map(self._stands_alone, self._errors))
         return are_known and has_same_settings(loaded, self._sources)
 
-    def settings(self, in_force: Protections | None = None) -> LoadedConfig:
+    def settings(self, active: Protections | None = None) -> LoadedConfig:
         """Return the agent's settings, without definitions. Raises `ConfigError`.
 
-        `in_force` has the protections of a running agent. The default is the stored ones.
+        `active` has the protections of a running agent. The default is the stored ones.
         """
         errors = ErrorCollector([each for each in self._errors if not self._stands_alone(each)])
         sources = [
@@ -85,7 +96,7 @@ class FileSelection:
         ]
         loaded = examine_sources(self._flags, sources, errors, self._plugins).loaded
         errors.raise_any()
-        before = in_force or stored_protections(loaded.config)
+        before = active or stored_protections(loaded.config)
         if lost := lost_protections(before, loaded.protections):
             raise protections_error(lost)
         return loaded
@@ -96,7 +107,7 @@ class FileSelection:
         validator: DefinitionValidator,
         settings_error: ConfigError | None = None,
     ) -> LoadedConfig:
-        """Return `settings` with the definitions that are in force, and the faults of the files.
+        """Return `settings` with the definitions that are in effect, and the faults of the files.
 
         Raises `ConfigError` if a faulty file may have settings. A running agent then calls again
         with its old settings and that `settings_error`. A last good version may have become
@@ -104,59 +115,66 @@ class FileSelection:
         a running agent this raises too, so that its services stay.
         """
         errors = [*self._errors, *(settings_error.errors if settings_error else ())]
-        # Each round sets back at least one more file, which may remove the service of a check.
-        while True:
-            sources = list(self._versions(errors))
-            loaded, found, unusable = self._read(settings, sources, validator)
-            current = {escape_bytes(each.name) for each in sources if not each.is_kept}
-            if new := [each for each in found if _file_of(each) in current]:
-                errors += new
-            elif unusable is None and self._is_start and (invalid := self._whole_versions(found)):
-                for version in invalid:
-                    self._kept[version.name] = self._valid_part(version, settings, validator)
-            else:
-                break
+        reading = self._read_without_faulty_files(settings, validator, errors)
+        while self._is_start and (invalid := self._invalid_last_good(reading)):
+            for version in invalid:
+                self._last_good[version.name] = self._valid_part(version, settings, validator)
+            reading = self._read_without_faulty_files(settings, validator, errors)
         if settings_error is None:
             ErrorCollector([each for each in errors if not self._stands_alone(each)]).raise_any()
-        if unusable is None:
-            raise ErrorCollector(found).error
+        if not reading.can_run:
+            raise ErrorCollector(reading.errors).error
+        loaded = reading.loaded
         lost = list(lost_checks(loaded))
         names = {each.id or each.name: each.name for each in loaded.services}
-        files = FilesInForce(
-            versions={each.name: each for each in sources if _has_content(each)},
+        files = AppliedFiles(
+            versions={each.name: each for each in reading.sources if _has_content(each)},
             half_written=self._half_written,
             faults=(*self._faults(errors, names), *(_conflict(each, names) for each in lost)),
-            stand_ins=tuple(each.stand_in for each in (*unusable, *lost) if each.stand_in),
+            placeholder_checks=tuple(
+                each.placeholder for each in (*reading.unusable_checks, *lost) if each.placeholder
+            ),
         )
         text = f"the file is empty, so its last version stays for up to {HALF_WRITTEN_S:g} s"
         waiting = (of_warning(text, "file", escape_bytes(name)) for name in self._half_written)
         findings = (*loaded.definition_findings, *waiting)
         return replace(loaded, files=files, definition_findings=findings)
 
+    def _read_without_faulty_files(
+        self, settings: LoadedConfig, validator: DefinitionValidator, errors: list[ConfigError]
+    ) -> _Reading:
+        """Read the definitions, with the last good version in place of each faulty file.
+
+        A file is faulty if it has one of the `errors`, to which this adds those that it finds. It
+        reads again after each find, because a check in one file may need a service of another.
+        """
+        while True:
+            reading = self._read(settings, list(self._versions(errors)), validator)
+            current = {escape_bytes(each.name) for each in reading.sources if not each.is_last_good}
+            if not (new := [each for each in reading.errors if _file_of(each) in current]):
+                return reading
+            errors += new
+
     def _read(
         self,
         settings: LoadedConfig,
         sources: Sequence[ConfigSource],
         validator: DefinitionValidator,
-    ) -> tuple[LoadedConfig, list[ConfigError], list[Problem] | None]:
-        """Return the definitions, all their errors, and the checks that cannot run.
-
-        The last is None if the agent cannot run with these sources at all.
-        """
+    ) -> _Reading:
         errors = ErrorCollector()
         loaded = read_definitions(settings, sources, errors, self._plugins)
         if errors.found:  # stop here: the checks of an invalid service would look like orphans
-            return loaded, errors.found, None
+            return _Reading(sources, loaded, errors.found, [], can_run=False)
         loaded, orphans = validator.without_orphans(loaded)
         unusable = list(validator.unusable_checks(loaded))
         of_watches = list(validator.watch_errors(loaded))
         found = [*orphans, *(each.error for each in unusable if each.is_of_file), *of_watches]
-        return loaded, found, None if of_watches else unusable
+        return _Reading(sources, loaded, found, unusable, can_run=not of_watches)
 
-    def _whole_versions(self, errors: Iterable[ConfigError]) -> list[ConfigSource]:
-        """Return the last good versions that have one of `errors` and are not reduced yet."""
-        faulty = set(map(_file_of, errors))
-        whole = (each for each in self._kept.values() if not each.is_partial)
+    def _invalid_last_good(self, reading: _Reading) -> list[ConfigSource]:
+        """Return the last good versions that keep the agent from running, and are still whole."""
+        faulty = set() if reading.can_run else set(map(_file_of, reading.errors))
+        whole = (each for each in self._last_good.values() if not each.is_partial)
         return [each for each in whole if escape_bytes(each.name) in faulty]
 
     def _valid_part(
@@ -168,9 +186,8 @@ class FileSelection:
             valid.definitions[kind] = []
             for where, mapping in entries:
                 decoded = replace(valid, definitions={kind: [(where, mapping)]})
-                alone = replace(version, decoded=decoded, is_kept=True)
-                _, _, unusable = self._read(settings, [alone], validator)
-                if unusable is not None:
+                alone = replace(version, decoded=decoded, is_last_good=True)
+                if self._read(settings, [alone], validator).can_run:
                     valid.definitions[kind].append((where, mapping))
                 elif kind == "checks":  # without it, its service would count as healthy
                     valid.definitions[kind].append((where, _critical(mapping, version, where)))
@@ -184,16 +201,16 @@ class FileSelection:
             if not is_faulty and source.name not in self._half_written:
                 yield source
             elif not source.is_file:  # flags do not change, so they are their own last version
-                yield replace(source, is_kept=True)
-            elif kept := self._kept.get(source.name):
-                yield replace(kept, is_kept=True)
+                yield replace(source, is_last_good=True)
+            elif last_good := self._last_good.get(source.name):
+                yield replace(last_good, is_last_good=True)
 
     def _stands_alone(self, error: ConfigError) -> bool:
         """Whether `error` is in a file that is known to have no settings of the agent."""
         source = self._by_name.get(_file_of(error))
         if self.is_strict or source is None or not source.is_file:
             return False
-        contents = {source.content, self._kept.get(source.name, source).content}
+        contents = {source.content, self._last_good.get(source.name, source).content}
         return Content.DEFINITIONS in contents and Content.SETTINGS not in contents
 
     def _with_unlisted(self, sources: Iterable[ConfigSource]) -> Iterator[ConfigSource]:
@@ -201,16 +218,16 @@ class FileSelection:
         for source in sources:
             yield source
             if source.content is Content.UNREADABLE and source.name in self._flags.paths:
-                names = (name for name in self._kept if Path(name).parent == Path(source.name))
+                names = (name for name in self._last_good if Path(name).parent == Path(source.name))
                 yield from (placeholder(name, Content.UNREADABLE) for name in names)
 
     def _note_empty_files(self, known: dict[str, float]) -> None:
         empty = [each.name for each in self._sources if each.content is Content.EMPTY]
         names = set(map(escape_bytes, empty))  # a lone newline is invalid JSON, but no fault
         self._errors = [each for each in self._errors if _file_of(each) not in names]
-        for name in filter(self._kept.__contains__, empty):
+        for name in filter(self._last_good.__contains__, empty):
             until_s = known.get(name) or time.monotonic() + HALF_WRITTEN_S - _age_s(name)
-            if self._kept[name].content is Content.DEFINITIONS and until_s > time.monotonic():
+            if self._last_good[name].content is Content.DEFINITIONS and until_s > time.monotonic():
                 self._half_written[name] = until_s
 
     def _faults(self, errors: Iterable[ConfigError], names: dict[str, str]) -> Iterator[FileFault]:
@@ -221,18 +238,18 @@ class FileSelection:
         for file, by_text in by_file.items():
             found = tuple(by_text.values())
             source = self._by_name.get(file)
-            kept = source and self._kept.get(source.name)
-            effect = "its last good version stays in force" if kept else "it is not applied"
-            if kept and kept.is_partial:
+            last_good = source and self._last_good.get(source.name)
+            effect = "its last good version stays in effect" if last_good else "it is not applied"
+            if last_good and last_good.is_partial:
                 effect = "only what is still valid of its last good version runs"
             if isinstance(found[0], TurnsOffTls):
                 effect = found[0].reason
             elif not self._stands_alone(found[0]):
                 effect += ", and it would stop the agent's next start"
-            versions = filter(None, (source, kept))
+            versions = filter(None, (source, last_good))
             services = [name for each in versions for name in _service_names(each, names)]
             if source and not any(source.decoded.definitions.values()):
-                services += _guessed_services(source, kept)
+                services += _guessed_services(source, last_good)
             yield FileFault(found, effect, tuple(dict.fromkeys(services)))
 
 
@@ -245,7 +262,7 @@ def _critical(check: Mapping[str, object], source: ConfigSource, where: str) -> 
 
 
 def _conflict(problem: Problem, names: dict[str, str]) -> FileFault:
-    owner = problem.stand_in.service_id if problem.stand_in else ""
+    owner = problem.placeholder.service_id if problem.placeholder else ""
     services = (names.get(owner, owner),) if owner else ()
     return FileFault((problem.error,), problem.error.reason, services)
 
@@ -259,10 +276,10 @@ def _service_names(source: ConfigSource, names: dict[str, str]) -> Iterator[str]
                     yield names.get(value, value) if kind == "checks" else value
 
 
-def _guessed_services(source: ConfigSource, kept: ConfigSource | None) -> list[str]:
+def _guessed_services(source: ConfigSource, last_good: ConfigSource | None) -> list[str]:
     """Guess the services of a file in which no definition was found. "" stands for any service."""
     written = _NAME.findall(source.text)
-    return written if kept else [*written, Path(escape_bytes(source.name)).stem, ""]
+    return written if last_good else [*written, Path(escape_bytes(source.name)).stem, ""]
 
 
 def _has_content(source: ConfigSource) -> bool:

@@ -12,7 +12,8 @@ after a restart.
     record_file   the file of these registrations
     check_states  keeps the states of checks there
     sourced       follows the lists of the plugins' service sources
-    reaper        removes services that stay critical
+    critical_services
+                  removes services that stay critical
     anti_entropy  writes the records to the catalog
     sync_reports  learns from the leader when the catalog may have lost them
 

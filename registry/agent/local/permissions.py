@@ -13,12 +13,12 @@ from registry.agent.local.preparing import service_checks
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck
 from registry.characters import fold
+from registry.enums import Access
 from registry.errors import Decision, NotFound, PermissionDenied
 from registry.values.acl import HIDDEN
 from registry.values.catalog import SERF_CHECK_ID, aliases_of, is_maintenance_id
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.quote import quote
-from registry.words import Access
 
 
 class LocalPermissions:

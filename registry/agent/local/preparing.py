@@ -125,7 +125,7 @@ def cannot_run_text(error: Exception) -> str:
     return f"This agent cannot run the check, so it counts as critical: {error}"
 
 
-def stand_in(check: CheckDefinition, error: Exception) -> CheckDefinition:
+def critical_placeholder(check: CheckDefinition, error: Exception) -> CheckDefinition:
     """Return an always critical check to replace a `check` that cannot run. Its notes say why.
 
     With no check at all, the service would count as healthy. The replacement never deregisters the

@@ -21,6 +21,7 @@ from registry.agent.checks.ttl import TtlRunner
 from registry.agent.clock import Clock, LoopClock, Wakeup
 from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_states import CheckState, CheckStates
+from registry.agent.local.critical_services import deregister_critical
 from registry.agent.local.maintenance import (
     MAINTENANCE,
     maintenance_check,
@@ -37,16 +38,15 @@ from registry.agent.local.preparing import (
     complete_check,
     complete_service,
     counts_as_script,
+    critical_placeholder,
     has_plugin_type,
     listed_check,
     plugin_runner,
     prepare_check,
     service_checks,
-    stand_in,
     stored_readings,
     validate_script_rules,
 )
-from registry.agent.local.reaper import reap
 from registry.agent.local.spellings import Spellings
 from registry.agent.outbound.dialer import Dialer, client_tls
 from registry.agent.outbound.scripts import Scripts
@@ -64,6 +64,7 @@ from registry.agent.records import (
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import DefinitionRefused
 from registry.config.values import AgentConfig
+from registry.enums import KnownStatus
 from registry.errors import ConfigError, NotFound, Rejected
 from registry.hooks import CheckResult, CheckRunner, CheckTarget
 from registry.plugins.isolation import IsolatedRunner
@@ -77,7 +78,6 @@ from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import shortened
 from registry.values.text.durations import SECOND
 from registry.values.text.quote import quote
-from registry.words import KnownStatus
 
 logger = logging.getLogger("registry.agent")
 
@@ -241,7 +241,7 @@ class LocalState:
         self,
         services: Sequence[ServiceDefinition] = (),
         checks: Iterable[CheckDefinition] = (),
-        stand_ins: Sequence[CheckDefinition] = (),
+        placeholder_checks: Sequence[CheckDefinition] = (),
     ) -> None:
         """Install the definitions from files, then the registrations over HTTP from before a
         restart.
@@ -255,7 +255,7 @@ class LocalState:
         # checks come last, because they may belong to services from files.
         for service in stored_services:
             self._put_stored(service)
-        await self.apply_definitions(services, checks, stand_ins)
+        await self.apply_definitions(services, checks, placeholder_checks)
         overridden = [each.check.id for each in stored_checks if each.check.id in self.checks]
         for stored in stored_checks:
             if stored.check.id not in self.checks:
@@ -288,7 +288,7 @@ class LocalState:
                 check = await self._prepare_stored(definition)
             # Install a critical placeholder. The definition stays on disk for a later start.
             except (Rejected, DefinitionRefused) as error:
-                check = LocalCheck(stand_in(definition, error), UNUSABLE, FROM_API)
+                check = LocalCheck(critical_placeholder(definition, error), UNUSABLE, FROM_API)
         if check.type_name == UNUSABLE:
             logger.error("%s: check=%s", check.definition.notes, definition.id)
             check.output = check.definition.notes
@@ -311,7 +311,7 @@ class LocalState:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(supervise(self._scheduler.run))
-                group.create_task(supervise(partial(reap, self)))
+                group.create_task(supervise(partial(deregister_critical, self)))
                 group.create_task(supervise(self._states.run))
                 erase = partial(self._persistence.erase_old_values, self.clock)
                 group.create_task(supervise(erase))
@@ -576,7 +576,7 @@ class LocalState:
         self,
         services: Sequence[ServiceDefinition],
         checks: Iterable[CheckDefinition],
-        stand_ins: Sequence[CheckDefinition] = (),
+        placeholder_checks: Sequence[CheckDefinition] = (),
         *,
         only: str = "",
     ) -> None:
@@ -587,14 +587,14 @@ class LocalState:
 
         Unchanged definitions are not touched: their checks keep running and keep their state. A
         changed check keeps its state until its next run. Records that no file defines any more are
-        removed. Registrations over HTTP stay, unless a file now defines the same id. `stand_ins`
-        are always critical, and replace the checks with their ids.
+        removed. Registrations over HTTP stay, unless a file now defines the same id.
+        `placeholder_checks` are always critical, and replace the checks with their ids.
 
         Raises `ConfigError` if a definition is invalid; then nothing has changed.
         """
         given = [*(check for each in services for check in service_checks(each)), *checks]
-        completed = (complete_check(check, self.config) for check in (*given, *stand_ins))
-        unusable = {fold(each.id) for each in stand_ins}
+        completed = (complete_check(check, self.config) for check in (*given, *placeholder_checks))
+        unusable = {fold(each.id) for each in placeholder_checks}
         async with self._changes.lock:
             filed_services, filed_checks = self._respelled(
                 map(complete_service, services), completed
@@ -699,7 +699,7 @@ class LocalState:
         try:
             return prepare_check(definition, FROM_PLUGIN, self.config, self._check_types)
         except (Rejected, DefinitionRefused) as error:
-            return LocalCheck(stand_in(definition, error), UNUSABLE, FROM_PLUGIN)
+            return LocalCheck(critical_placeholder(definition, error), UNUSABLE, FROM_PLUGIN)
 
     def _put_service(self, service: LocalService) -> None:
         definition = service.definition

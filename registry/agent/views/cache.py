@@ -69,7 +69,7 @@ class ViewCache(Views, Generic[V]):
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
     def covers(self, query: Query) -> bool:
-        return self._is_enabled and query.kept is not None
+        return self._is_enabled and query.cache_policy is not None
 
     def is_cacheable(self, query: Query, token: str) -> bool:
         if not self.covers(query):

@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
+from registry.enums import ReadMode
 from registry.state.base import ReadOptions
-from registry.words import ReadMode
 
 #: For each consistency mode of a result, the modes of the reads that it may answer.
 _MODES_MET: Final = {

@@ -321,8 +321,8 @@ class OutageViews(RemoteViews):
 
 
 def _is_stored(view: RemoteView) -> bool:
-    kept = view.query.kept
-    return kept is not None and kept.is_stored and not kept.names_secret(view.query)
+    policy = view.query.cache_policy
+    return policy is not None and policy.is_stored and not policy.names_secret(view.query)
 
 
 def _known_of(view: RemoteView, used_at_s: float) -> Known | None:

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from registry.agent.protocols import Backend
 from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
 from registry.agent.views.own_changes import OwnChanges
+from registry.enums import ReadMode
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult, T_co
 from registry.state.pages import Pages
 from registry.values.reporting.publisher import Publisher
-from registry.words import ReadMode
 
 T = TypeVar("T")
 

@@ -86,7 +86,7 @@ def _may_wait(query: Query, options: ReadOptions) -> bool:
     A default read must ask the leader afterwards anyway, so it gains only if many share the view.
     """
     if options.mode == "default":
-        return query.kept is not None and query.kept.has_many_watchers
+        return query.cache_policy is not None and query.cache_policy.has_many_watchers
     return options.mode == "stale"
 
 

@@ -22,6 +22,7 @@ from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.watches.permissions import hidden_data_error
 from registry.agent.watches.status import Results
+from registry.enums import ReadMode
 from registry.errors import NoPath, NotFound, RegistryError
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
@@ -30,7 +31,6 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.values.definitions import WatchDefinition
 from registry.values.watch_types import event_index
-from registry.words import ReadMode
 
 T = TypeVar("T")
 

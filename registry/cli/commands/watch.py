@@ -28,6 +28,7 @@ from registry.cli.output import print_json, say_now, table, warn
 from registry.cli.processes import ended_by_signals, exit_text
 from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Response, Settings, token_of
+from registry.enums import WatchKind
 from registry.errors import RegistryError
 from registry.programs.program import Program, user_shell
 from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
@@ -43,7 +44,6 @@ from registry.values.watch_types import (
     needs_nodes,
     watch_error,
 )
-from registry.words import WatchKind
 
 #: Watch types with these prefixes work only in an agent's configuration, not in this command.
 _AGENTS_OWN = ("connect_", "agent_")

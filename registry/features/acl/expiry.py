@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from registry.features.acl.state.tokens import ReapTokens
+from registry.features.acl.state.tokens import DeleteExpiredTokens
 from registry.runtime.tasks import is_set_within
 from registry.server.acl.stored_grants import pause_if_refused
 from registry.state.acl.tables import PERMISSIONS_TOPIC, first_to_expire
@@ -12,7 +12,7 @@ from registry.state.base import WriteCommand
 from registry.state.machine import StateMachine
 
 
-async def reap_tokens(machine: StateMachine, propose: WriteCommand) -> None:
+async def delete_expired_tokens(machine: StateMachine, propose: WriteCommand) -> None:
     """Delete each token when it expires."""
     while True:
         with machine.topics.waiting((PERMISSIONS_TOPIC,)) as changed:
@@ -22,4 +22,4 @@ async def reap_tokens(machine: StateMachine, propose: WriteCommand) -> None:
             elif (left_s := token.expires_ms / 1000 - time.time()) > 0:
                 await is_set_within(changed.event, left_s)
             else:
-                await pause_if_refused(await propose(ReapTokens()))
+                await pause_if_refused(await propose(DeleteExpiredTokens()))

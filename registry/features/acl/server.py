@@ -15,7 +15,7 @@ from registry.features.acl.calls import (
     OidcAuthUrlCall,
     OidcCallbackCall,
 )
-from registry.features.acl.expiry import reap_tokens
+from registry.features.acl.expiry import delete_expired_tokens
 from registry.features.acl.logins import Logins
 from registry.features.acl.usage import UsageHandlers
 from registry.server.extensions import ServerExtension, ServerParts
@@ -48,7 +48,7 @@ def extension(server: ServerParts) -> ServerExtension:
             AclBootstrapCall: bootstrap,
         },
         preparations=logins.preparations(),
-        leader_tasks=[partial(reap_tokens, state.machine, state.propose)],
+        leader_tasks=[partial(delete_expired_tokens, state.machine, state.propose)],
     )
 
 

@@ -11,8 +11,8 @@ from collections.abc import Collection, Iterable
 
 from registry.acl.permissions import READ_ALL, Permission, Permissions
 from registry.acl.rules import UNNAMED, AclRule
+from registry.enums import Resource
 from registry.values.text.hcl import quote_hcl
-from registry.words import Resource
 
 
 def suggest_rules(uses: Collection[Permission]) -> list[str]:

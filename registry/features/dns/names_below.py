@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from typing import Literal
 
 from registry.acl.permissions import Permissions
+from registry.enums import OpenEnum
 from registry.state.acl.declarations import any_token, unfiltered
-from registry.state.base import Kept, Query, max_index
+from registry.state.base import CachePolicy, Query, max_index
 from registry.state.catalog.permissions import may_read_node, may_read_service
 from registry.state.catalog.records import (
     ADDRESSES_TOPIC,
@@ -23,7 +24,6 @@ from registry.state.catalog.records import (
 from registry.state.topics import Topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service, ip_of
-from registry.words import Words
 
 
 class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
@@ -34,10 +34,10 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
     The query scans a table, but only negative answers need it.
     """
 
-    kind: Words[Literal["node", "address"]]
+    kind: OpenEnum[Literal["node", "address"]]
     name: str
 
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     rest_factor = 20
     authorize = any_token
     visible = unfiltered
@@ -75,7 +75,7 @@ class DottedServices(Query[list[str]], tag="dotted-services", frozen=True, kw_on
     The query has no arguments, so an agent can answer all DNS names from one cached result.
     """
 
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     waits_for = (DOTTED_SERVICES_TOPIC,)
     rest_factor = 20
     authorize = any_token

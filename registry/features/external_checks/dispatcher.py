@@ -37,7 +37,7 @@ RETURN_TICKS = 30
 #: If a prober has reported no result for a check after this long, a second prober gets it too.
 OVERDUE_TICKS = 60
 #: The least `DeregisterCriticalServiceAfter`, as on an agent.
-REAP_TICKS_MIN = 60
+DEREGISTER_TICKS_MIN = 60
 #: The maximum number of probers. Each costs the leader a call per tick, and a hash per check.
 PROBERS_MAX = 64
 
@@ -80,7 +80,7 @@ class Dispatcher:
         self._numbers = itertools.count()
         self._now = 0
         self._waiting_since: dict[Key, int] = {}
-        self._reap_at: dict[Key, int] = {}
+        self._deregister_at: dict[Key, int] = {}
         self.probers: dict[str, _Prober] = {}
         self.entries: dict[Key, _Entry] = {}
         self.changed: dict[Key, None] = {}
@@ -97,7 +97,7 @@ class Dispatcher:
 
     def remove(self, key: Key) -> None:
         self._waiting_since.pop(key, None)
-        self._reap_at.pop(key, None)
+        self._deregister_at.pop(key, None)
         if entry := self.entries.pop(key, None):
             _keep_runs(entry, {})
 
@@ -144,7 +144,7 @@ class Dispatcher:
                 self.changed |= {run.key: None for run in prober.runs.values()}
         began = self._now - OVERDUE_TICKS
         self.changed |= {key: None for key, at in self._waiting_since.items() if at == began}
-        self.changed |= {key: None for key, at in self._reap_at.items() if at == self._now}
+        self.changed |= {key: None for key, at in self._deregister_at.items() if at == self._now}
 
     def _drop(self, prober: _Prober) -> None:
         del self.probers[prober.name]
@@ -161,14 +161,16 @@ class Dispatcher:
         result = self._verdict(key, entry)
         after_ns = entry.check.definition.deregister_critical_service_after_ns
         if result and result.outcome == CRITICAL and after_ns > 0 and entry.check.service_id:
-            self._reap_at.setdefault(key, self._now + max(after_ns // SECOND, REAP_TICKS_MIN))
+            self._deregister_at.setdefault(
+                key, self._now + max(after_ns // SECOND, DEREGISTER_TICKS_MIN)
+            )
         else:
-            self._reap_at.pop(key, None)
+            self._deregister_at.pop(key, None)
         return result
 
-    def must_reap(self, key: Key) -> bool:
+    def must_deregister(self, key: Key) -> bool:
         """Whether the check has been failing for at least `DeregisterCriticalServiceAfter`."""
-        return key in self._reap_at and self._reap_at[key] <= self._now
+        return key in self._deregister_at and self._deregister_at[key] <= self._now
 
     def _verdict(self, key: Key, entry: _Entry) -> Result | None:
         results = {prober: run.result for prober, run in entry.runs.items() if run.result}

@@ -262,10 +262,12 @@ class _Leadership:
         if (result := self._dispatcher.decide(key)) is None:
             return
         check = self._dispatcher.entries[key].check
-        must_reap = self._dispatcher.must_reap(key)
+        must_deregister = self._dispatcher.must_deregister(key)
         try:
-            if must_reap or _is_news(result, check):
-                await self._server.state.propose(_write_of(check, result, must_reap=must_reap))
+            if must_deregister or _is_news(result, check):
+                await self._server.state.propose(
+                    _write_of(check, result, must_deregister=must_deregister)
+                )
         except Rejected as error:  # a check from a snapshot may exceed today's size limits
             self._dispatcher.put(key, check, f"its status cannot be written: {error}")
         except Unavailable as error:
@@ -321,8 +323,8 @@ def _is_news(result: Result, check: Check) -> bool:
     return result.outcome != check.status or lacks_reason
 
 
-def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
-    """Return the transaction that stores a result, and with `must_reap` deletes the service.
+def _write_of(check: Check, result: Result, *, must_deregister: bool) -> Txn:
+    """Return the transaction that stores a result, and with `must_deregister` deletes the service.
 
     It uses compare-and-set, so it fails if the check has changed. The check is then read again.
     """
@@ -330,12 +332,12 @@ def _write_of(check: Check, result: Result, *, must_reap: bool) -> Txn:
     tags = None if check.service_id else check.service_tags
     check = replace(check, status=result.outcome, output=result.output, service_tags=tags)
     write = CheckOperation(verb="cas", check=check)
-    reap = ServiceOperation(
+    deregister = ServiceOperation(
         verb="delete",
         node=check.node,
         service=Service(id=check.service_id, name=check.service_name),
     )
-    return Txn(operations=(write, reap) if must_reap else (write,))
+    return Txn(operations=(write, deregister) if must_deregister else (write,))
 
 
 def _has_flag(node: Node | None, key: str) -> bool:

@@ -30,7 +30,7 @@ from registry.features.leases.state import (
     find_lease,
     is_confirmed,
     is_in_catalog,
-    is_in_force,
+    is_in_effect,
     key_of,
 )
 from registry.features.leases.timers import LeaseTimers
@@ -88,7 +88,7 @@ class LeaseKeeper:
             self._timers.start(command.key, replace(held, has_lapsed=False))
         if lease and self._machine.topics.count(topic := renewal_topic(*command.key)):
             self._machine.topics.publish(frozenset({topic}))
-        if lease and is_in_force(reader, lease) and command.key not in self._expiring:
+        if lease and is_in_effect(reader, lease) and command.key not in self._expiring:
             return self._receipt(lease)
         result = await proceed(write)
         return self._receipt(result.lease) if isinstance(result, Receipt) else result

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.enums import is_one_of
 from registry.state.acl.declarations import needs, servers_only, unfiltered
 from registry.state.base import Command, NeededStep, Query, Refused, Transaction
 from registry.state.catalog import commands as catalog
@@ -46,7 +47,6 @@ from registry.values.leases import (
     lease_node,
 )
 from registry.values.text.quote import quote
-from registry.words import is_one_of
 
 #: The name of a service and the id of an instance, in lower case.
 Key = tuple[str, str]
@@ -111,7 +111,7 @@ def find_lease(reader: Reader, name: str, service_id: str) -> Lease | None:
     return lease if lease and lease.service.name == name and is_in_catalog(reader, key) else None
 
 
-def is_in_force(reader: Reader, lease: Lease) -> bool:
+def is_in_effect(reader: Reader, lease: Lease) -> bool:
     """Whether the lease is active, so that a renewal needs no write."""
     check = get_check(reader, lease_node(lease.service.name), lease_check_id(lease.service.id))
     shown = check and (check.service_id, check.status, check.notes)

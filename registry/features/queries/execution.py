@@ -21,6 +21,7 @@ from registry.acl.filtering import Filtered, is_anonymous
 from registry.agent import reading
 from registry.agent.caller import Caller
 from registry.calls.base import LeaderCall
+from registry.enums import ReadMode
 from registry.errors import NoPath, PermissionDenied, RegistryError, Unavailable
 from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
@@ -29,7 +30,6 @@ from registry.state.acl.declarations import any_token
 from registry.state.base import ReadOptions, ReadResult, Refused, T_co
 from registry.state.catalog.queries import FindAddress
 from registry.values.sizes.limits import shortened
-from registry.words import ReadMode
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.host import ReplicatedState
@@ -62,7 +62,7 @@ async def execute(
     that do not answer are skipped. With `is_cached`, the value may come from a shared cache, and
     must not be modified.
     """
-    read = reading.read_kept if is_cached else reading.read_shared
+    read = reading.read_cached if is_cached else reading.read_shared
     first = shared_form(query) if is_cached else query
     meta, _ = await read(caller, first, options)
     ran = QueryResult(meta, caller.datacenter)
@@ -119,7 +119,7 @@ async def _kept_failover(
 
     key = query, here.meta.value.query
     try:
-        ran, age_s = await reading.fetch_or_kept(caller, key, fetch, options)
+        ran, age_s = await reading.fetch_or_cached(caller, key, fetch, options)
     except NoPath:
         return here
     except _NoAnswer as error:

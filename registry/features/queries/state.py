@@ -38,9 +38,9 @@ from registry.state import sessions
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.acl.grants import PERMISSIONS_TOPIC
 from registry.state.base import (
+    CachePolicy,
     Command,
     DiscoveryQuery,
-    Kept,
     Listener,
     Query,
     Refused,
@@ -335,7 +335,9 @@ def _without_secrets(query: PreparedQuery) -> PreparedQuery:
 
 
 #: Agents may cache these queries on disk, unless the name could be a query's secret id.
-_KEPT_BY_NAME = Kept(is_stored=True, names_secret=lambda query: _UUID.fullmatch(query.name))
+_CACHED_BY_NAME = CachePolicy(
+    is_stored=True, names_secret=lambda query: _UUID.fullmatch(query.name)
+)
 
 
 def _visible_execution(self: Query, permissions: Permissions, value: Execution) -> Execution:
@@ -360,7 +362,7 @@ class ExecuteQuery(
     connect: bool = False
 
     rpc_name = "PreparedQuery.Execute"
-    kept = _KEPT_BY_NAME
+    cache_policy = _CACHED_BY_NAME
     authorize = any_token
     visible = _visible_execution
 
@@ -441,7 +443,7 @@ class HasQueriesBelow(Query[bool], tag="query-names-below", frozen=True, kw_only
 
     name: str
 
-    kept = _KEPT_BY_NAME
+    cache_policy = _CACHED_BY_NAME
     waits_for = (table_topic("queries"),)
     authorize = any_token
     visible = unfiltered

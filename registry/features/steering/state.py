@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.enums import EventAction, Resource, TimelineKind
 from registry.errors import PermissionDenied
 from registry.features.steering import storage
 from registry.features.steering.matching import Matcher
@@ -24,10 +25,10 @@ from registry.features.steering.storage import (
 from registry.state.acl.declarations import any_token, servers_only, validate_stored
 from registry.state.authors import author_of, shown_author
 from registry.state.base import (
+    CachePolicy,
     CatalogListener,
     Command,
     Event,
-    Kept,
     Listing,
     Refused,
     T_co,
@@ -63,7 +64,6 @@ from registry.values.health.traffic import locality_of
 from registry.values.leases import leased_service
 from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
-from registry.words import EventAction, Resource, TimelineKind
 
 Row = TypeVar("Row", bound=StoredDrain | StoredWeight)
 
@@ -397,7 +397,7 @@ class _TargetListing(Listing[Row], frozen=True, kw_only=True):
     target: Target | None = None
 
     waits_for = (storage.TOPIC,)
-    kept = Kept()
+    cache_policy = CachePolicy()
     filtered_by = ("node", "service")
     authorize = any_token
 

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.enums import Resource
 from registry.features.timeline.storage import TOPIC, Entry, Position, kind_topic, runs
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.authors import shown_author
@@ -34,7 +35,6 @@ from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, RESTART_REASON, Check, is_restart_id
 from registry.values.health.capacity import CheckPast
 from registry.values.leases import leased_service
-from registry.words import Resource
 
 FIRST: Final[Position] = (0, 0)
 LAST: Final[Position] = ((1 << 63) - 1, (1 << 32) - 1)

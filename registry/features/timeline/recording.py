@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Annotated, Any, Final
 
 from registry.acl.permissions import Permissions
+from registry.enums import EventAction, TimelineKind
 from registry.features.timeline.storage import Entry, Source, Writer
 from registry.state.acl.declarations import servers_only
 from registry.state.authors import author_of
@@ -22,7 +23,6 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID, Check, Node, Service
 from registry.values.fields.bounds import Bound
 from registry.values.session import Session
 from registry.values.steering import adjustment_of, is_drain
-from registry.words import EventAction, TimelineKind
 
 #: Check outputs are cut to this many characters, and keys to this many bytes. Other texts are cut
 #: to half of that.

@@ -31,6 +31,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from registry.enums import TimelineKind
 from registry.state.authors import Author
 from registry.state.base import Transaction
 from registry.state.invariants import Invariants, assert_keys, assert_owned
@@ -39,7 +40,6 @@ from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.store import Reader, prefix_stop
 from registry.values.fields.bounds import Bound, Unsigned
-from registry.words import TimelineKind
 
 WINDOW_MS: Final = 10 * 60_000
 

@@ -105,7 +105,7 @@ class ResponseCache:
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
         """Return the rendered result of `query`, from the cache if possible. A `Responder`."""
-        if query.kept is None or request.caller.datacenter != self._datacenter:
+        if query.cache_policy is None or request.caller.datacenter != self._datacenter:
             return read_and_render(request, query, options, render)
         path, _ = request.raw_target
         key = cache_key(path, request.query.unblocked, request.token, request.headers)

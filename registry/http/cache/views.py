@@ -26,8 +26,8 @@ class ViewResponder:
     def respond(
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
-        kept = query.kept
-        if request.is_cached or (kept and (options.min_index or kept.outlasts_servers)):
+        policy = query.cache_policy
+        if request.is_cached or (policy and (options.min_index or policy.outlasts_servers)):
             return self._with_views(request, query, options, render)
         return self._read(request, query, options, render)
 

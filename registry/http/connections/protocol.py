@@ -95,7 +95,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._queue: list[Exchange] = []
         self._task: asyncio.Task[None] | None = None
         #: What to write after the last response, before closing. Once set, input is discarded.
-        self._farewell: bytes | None = None
+        self._final_bytes: bytes | None = None
         #: The event loop time at which this connection times out, or 0 for never.
         self.deadline_s = 0.0
 
@@ -117,7 +117,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._context.run(count_objects.set, None)  # break the reference cycle
 
     def data_received(self, data: bytes) -> None:
-        if self._farewell is not None:
+        if self._final_bytes is not None:
             return
         self._unparsed.extend(data)
         if not self._awaits_turn:
@@ -160,7 +160,7 @@ class LimitedProtocol(HttpToolsProtocol):
             return
         was_idle = not self._queue
         lines = 0
-        while self._unparsed and self._farewell is None:
+        while self._unparsed and self._final_bytes is None:
             if lines > _LINES_MAX or len(self._queue) > PIPELINED_MAX:
                 break
             if (exchange := self._receiving) and exchange.content_length:
@@ -169,7 +169,7 @@ class LimitedProtocol(HttpToolsProtocol):
                 piece = self._unparsed.take_lines(is_between_requests=not self._is_parsing)
                 lines += piece.count(b"\n")
                 self._feed(piece)
-        if self._farewell is not None:
+        if self._final_bytes is not None:
             self._unparsed.clear()
         self._has_backlog = bool(self._unparsed)
         self._apply_limits()
@@ -191,7 +191,7 @@ class LimitedProtocol(HttpToolsProtocol):
             head = heads.without_upgrade(self.parser, self.url, self.headers)
             self._unparsed[:0] = piece[stopped.args[0] :]
             self.parser = httptools.HttpRequestParser(self)
-            if self._farewell is None:
+            if self._final_bytes is None:
                 self._feed(head)
         except (httptools.HttpParserError, HttpError) as error:
             self._reject(*heads.rejection_of(error))
@@ -238,7 +238,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         # For the first request, the deadline has been running since `connection_made`.
-        if self.url and self._farewell is None:
+        if self.url and self._final_bytes is None:
             self.deadline_s = self.loop.time() + self._deadlines.head_s
         self._is_parsing = True
         super().on_message_begin()
@@ -251,7 +251,7 @@ class LimitedProtocol(HttpToolsProtocol):
         if not admission.is_established and (refusal := admission.establish()):
             raise HttpError(429, refusal)
         is_connect = parser.get_method() == b"CONNECT"
-        if self._farewell is not None or (parser.should_upgrade() and not is_connect):
+        if self._final_bytes is not None or (parser.should_upgrade() and not is_connect):
             return
         version = parser.get_http_version()
         length = heads.normalize_headers(target, version, self.headers, is_unix=not self.client)
@@ -303,7 +303,7 @@ class LimitedProtocol(HttpToolsProtocol):
                 super().on_message_complete()
                 self.deadline_s = 0.0  # handlers have no deadline
                 if not self.cycle.keep_alive:
-                    self._farewell = b""
+                    self._final_bytes = b""
             elif not self.cycle.keep_alive:
                 self._close(b"")
         self._receiving = None
@@ -337,8 +337,8 @@ class LimitedProtocol(HttpToolsProtocol):
         elif self._queue:
             self.admission.pace(self._start)
             self.data_received(b"")  # the queue has room for a request that is not yet parsed
-        elif self._farewell is not None:
-            self._close(self._farewell)
+        elif self._final_bytes is not None:
+            self._close(self._final_bytes)
         else:
             self.deadline_s = self.loop.time() + self._deadlines.idle_s
         if self._memory.requests is not None or not self._is_reading:
@@ -365,9 +365,9 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def _reject(self, status: int, text: str) -> None:
         """Answer the request being parsed with an error, after all earlier ones. Then close."""
-        if self._farewell is not None:
+        if self._final_bytes is not None:
             return
-        self._farewell = heads.last_response(status, text)
+        self._final_bytes = heads.last_response(status, text)
         self.url = b""
         self.headers = []
         self.scope = self.cycle = cast("Any", None)
@@ -376,12 +376,12 @@ class LimitedProtocol(HttpToolsProtocol):
         if broken is not None and self._queue:
             self._queue.pop().abandon()
         if broken is not None and broken.cycle.response_started:
-            self._farewell = b""  # a request gets only one response
+            self._final_bytes = b""  # a request gets only one response
         self.deadline_s = 0.0
         if not self._queue:
-            self._close(self._farewell)
+            self._close(self._final_bytes)
 
-    def _close(self, farewell: bytes, *, lingers: bool = True) -> None:
+    def _close(self, final_bytes: bytes, *, lingers: bool = True) -> None:
         """Write the last bytes. If `lingers`, discard input for up to `LINGER_S` before closing.
 
         Closing with unread input resets the connection, so the client might miss the response.
@@ -389,8 +389,8 @@ class LimitedProtocol(HttpToolsProtocol):
         self._abandon_requests()
         if self.transport.is_closing():
             return
-        if farewell:
-            self.transport.write(farewell)
+        if final_bytes:
+            self.transport.write(final_bytes)
         if lingers and not self.flow.is_tls:
             self.transport.write_eof()
             self._apply_limits()
@@ -403,7 +403,7 @@ class LimitedProtocol(HttpToolsProtocol):
         while self._queue:
             self._queue.pop().abandon()
         self._unparsed.clear()
-        self._farewell = b""
+        self._final_bytes = b""
         self._head_bytes = 0
         self._receiving = None
         self.cycle = cast("Any", None)  # break the reference cycle

@@ -11,6 +11,7 @@ from registry.agent.local.permissions import LocalPermissions
 from registry.agent.records import LocalCheck
 from registry.config.definition_reader import read_check
 from registry.config.definition_rules import STATUSES, validate_check
+from registry.enums import KnownStatus
 from registry.errors import NotFound
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.endpoints.agent_services import (
@@ -41,7 +42,6 @@ from registry.http.schemas.catalog_objects import CheckObject
 from registry.http.schemas.definition_schemas import check_schema
 from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.text.durations import format_duration
-from registry.words import KnownStatus
 
 routes = Routes(is_namespaced=True)
 

@@ -27,6 +27,7 @@ from registry.agent.watches.handlers import handler_labels
 from registry.agent.watches.status import WatchList
 from registry.api_objects.agent import PluginObject, ReloadObject, WatchObject
 from registry.config.log_levels import level_of
+from registry.enums import Resource
 from registry.errors import (
     ConfigError,
     EngineUnavailable,
@@ -73,7 +74,6 @@ from registry.values.members import Member
 from registry.values.text.quote import listed
 from registry.values.text.times import time_text
 from registry.values.watch_types import RESOURCES
-from registry.words import Resource
 
 routes = Routes()
 
@@ -175,8 +175,8 @@ def _render_plugins(agent: AgentFacade) -> dict[str, Any]:
     """
     section = agent.config.plugins
     unread = {name: redacted_unread(given) for name, given in section.settings.items()}
-    in_force = agent.plugins.redacted_settings()
-    return {**render_config(section), "Settings": {**unread, **in_force}}
+    active = agent.plugins.redacted_settings()
+    return {**render_config(section), "Settings": {**unread, **active}}
 
 
 #: Architecture names as Go spells them.

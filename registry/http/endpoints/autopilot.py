@@ -31,7 +31,7 @@ from registry.state.operator import (
     AutopilotSettings,
     GetAutopilot,
     SetAutopilot,
-    settings_in_force,
+    effective_settings,
 )
 from registry.values.text.api_names import api_name
 from registry.values.text.durations import MILLISECOND, format_duration, parse_duration
@@ -108,7 +108,7 @@ async def get_settings(request: ApiRequest) -> ApiResponse:
     record = (await ask(request, GetAutopilot(), at_once)).value
     facts = await request.caller.ask(FactsCall())
     configured = facts.autopilot or configured_autopilot(request.agent.config)
-    settings = settings_in_force(configured, record)
+    settings = effective_settings(configured, record)
     rendered = {}
     for name, field in _SETTINGS.items():
         value = getattr(settings, field.name)

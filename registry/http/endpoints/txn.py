@@ -9,6 +9,7 @@ from typing import Any, Final, NotRequired, TypedDict, cast
 import msgspec
 
 from registry.api_objects.base import ApiObject
+from registry.enums import Verb
 from registry.errors import OperationsDenied
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, index_headers, json_response
@@ -74,7 +75,6 @@ from registry.state.txn import (
 from registry.values.catalog import Check, Node, Service
 from registry.values.fields.decoding import Converted, ObjectKind
 from registry.values.text.durations import MILLISECOND
-from registry.words import Verb
 
 routes = Routes(is_namespaced=True)
 

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from registry.agent.extensions import agent_hook
 from registry.config.definition_rules import fits_dns
+from registry.enums import Access, ReadMode, Resource
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import Operation, Parameter
 from registry.http.requests.caching import parse_cache_control
@@ -49,7 +50,6 @@ from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.catalog import NO_DEFINITION, Check
 from registry.values.fields.absent_features import DEFAULT_SCOPE
-from registry.words import Access, ReadMode, Resource
 
 T = TypeVar("T")
 C = TypeVar("C", bound=Command)

@@ -368,7 +368,7 @@ class ExternalLogCore(RaftCore):
         index = 0 if self._trimmed_at == log.last_index else log.durable_index
         wanted = log.last_index + 1 if self.wants_relay and self.takes_entries else 0
         envelope = replica.envelope(self._leader_id)
-        replica.promise(
+        replica.send_when_durable(
             HeartbeatReply(
                 **envelope, last_index=index, condition=self.condition, wanted_index=wanted
             )

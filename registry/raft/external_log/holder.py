@@ -99,7 +99,7 @@ class LeaseHolder:
             raise TransferInProgress(self._successor)
 
     def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
-        """Like `Leader.propose_configuration`, but the change is in force only once committed."""
+        """Like `Leader.propose_configuration`, but the change is in effect only once committed."""
         self._validate_accepting()
         replica = self._replica
         if self._change_index > replica.log.last_index:

@@ -248,7 +248,7 @@ class DiskLog:
         return not self.segment.number and bool(self.configuration_at(1).segment.engine)
 
     def configuration_at(self, index: int) -> Configuration:
-        """The configuration in force after the entry at `index`."""
+        """The configuration in effect after the entry at `index`."""
         for configuration in reversed(self._configurations):
             if configuration.index <= index:
                 return configuration

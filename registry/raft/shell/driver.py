@@ -374,7 +374,7 @@ class RaftDriver:
         return await self._transitions.wait_for_leader()
 
     async def wait_until_removed(self) -> None:
-        """Return once the configuration in force here no longer lists this server."""
+        """Return once the configuration in effect here no longer lists this server."""
         await self._transitions.wait_until_removed(self.server_id)
 
     def receive(self, message: AnyMessage) -> None:
@@ -447,7 +447,7 @@ class RaftDriver:
 
     @property
     def is_configuration_committed(self) -> bool:
-        """Whether this server knows that the configuration in force is committed."""
+        """Whether this server knows that the configuration in effect is committed."""
         return self._state.core.committed_configuration_index == self.configuration.index
 
     @property

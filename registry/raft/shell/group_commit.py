@@ -2,8 +2,8 @@
 
 **Group commit.** At most one sync runs at a time. The next sync covers everything written
 meanwhile, so a thousand concurrent proposals share one sync, and a single proposal waits for one
-only (R-11). A message that promises something (`Ready.after`) leaves only after the sync that makes
-the promise durable (consensus.md, section 3).
+only (R-11). A vote or an acknowledgement (`Ready.after`) leaves only after the sync that makes
+its data durable (consensus.md, section 3).
 
 **The applied state** becomes durable with the next sync of the log, or with its own sync if none
 follows. Safety does not need that, but a server that restarts without a leader then has fresher

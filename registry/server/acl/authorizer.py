@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
+from registry.enums import DefaultPolicy
 from registry.errors import TokenNotFound
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.acl.server_tokens import ServerTokens, is_server_token
@@ -28,7 +29,6 @@ from registry.state.key_listings import KvKeys, KvList
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.values.sizes.bounded_dict import BoundedDict
-from registry.words import DefaultPolicy
 
 #: Tokens whose permissions are cached; the oldest is dropped. Unknown tokens are never cached.
 TOKENS_MAX: Final = 8192

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from registry.enums import DefaultPolicy, DownPolicy
 from registry.server.secrets.keeper import SecretSettings
-from registry.words import DefaultPolicy, DownPolicy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

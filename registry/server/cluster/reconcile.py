@@ -453,7 +453,7 @@ class Reconciler:
         for member in members:
             self.liveness.member_changed(member)
         is_done = await self._handle_all(members)
-        return await self._reap_orphans() and is_done
+        return await self._deregister_orphans() and is_done
 
     async def _handle_all(self, members: Iterable[Member]) -> bool:
         is_done = True
@@ -463,7 +463,7 @@ class Reconciler:
             is_done &= all(task.result() for task in tasks)
         return is_done
 
-    async def _reap_orphans(self) -> bool:
+    async def _deregister_orphans(self) -> bool:
         """Remove the catalog nodes that gossip does not list, once `liveness` declares them gone.
 
         A new leader's pool may not have found the other members yet, and their sessions and locks

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from registry.errors import TokenNotFound
 from registry.state.base import Query, ReadOptions
-from registry.state.kv import REAPED_TOPIC
+from registry.state.kv import PURGED_TOPIC
 from registry.state.machine import StateMachine
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader
@@ -37,12 +37,12 @@ def invalidation_topics(query: Query, reader: Reader) -> tuple[Topic, ...]:
 
     If there are no topics, any write invalidates the response.
     """
-    if query.kept is None or query.kept.is_untracked(query):
+    if query.cache_policy is None or query.cache_policy.is_untracked(query):
         return ()
     match topics := query.topics(reader):
         case [("kv-prefix", bytes(prefix))]:
             # Removing a tombstone wakes no reader, but may change the index of a listing.
-            return kv_prefix_topic(prefix[:PREFIX_BYTES_MAX]), REAPED_TOPIC
+            return kv_prefix_topic(prefix[:PREFIX_BYTES_MAX]), PURGED_TOPIC
     return tuple(dict.fromkeys(topics))
 
 

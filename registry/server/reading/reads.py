@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from registry.acl.filtering import Filtered, FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.calls.syncs import OWN_CHECKS_WAIT_S
+from registry.enums import ReadMode
 from registry.errors import CatalogCold, NoLeader, NotLeader, RegistryError, StorageError, TooLarge
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
@@ -51,7 +52,6 @@ from registry.state.topics import Topic, Waiter
 from registry.values.consul_report import HANDOVER_KEY
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes import limits
-from registry.words import ReadMode
 
 T = TypeVar("T")
 

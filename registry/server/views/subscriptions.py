@@ -562,4 +562,4 @@ def _viewed_query(raw: bytes) -> Query | None:
         query = decode_query(raw)
     except Corrupt:
         return None
-    return query if query.kept else None
+    return query if query.cache_policy else None

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from registry import characters
+from registry.enums import Resource
 from registry.errors import FINISH_COMMAND
 from registry.redaction import redact_url, redact_urls
 from registry.server.long_reads import read_on_snapshot
@@ -29,7 +30,6 @@ from registry.storage.store import Reader
 from registry.values.catalog import ALIAS_KEYS
 from registry.values.sizes.limits import shortened
 from registry.values.text.quote import first_few
-from registry.words import Resource
 
 T = TypeVar("T")
 

@@ -1,7 +1,7 @@
 """The leader's last steps of a write: stamp the command, encode it, and submit it to consensus.
 
 No token is checked here. Leader tasks use a `Proposer` directly. The writes of clients reach it
-after all steps (`registry.server.writing.steps`).
+after all steps (`registry.server.writing.pipeline`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The pipeline through which the leader passes each write of a client.
+"""What a step of a write is. `registry.server.writing.pipeline` lists the steps, and runs them.
 
 Steps nest like middleware: each step calls the next. So a step can refuse the write, change it,
 wait, hold a lock until the write is applied, or change the result.
@@ -7,22 +7,17 @@ wait, hold a lock until the write is applied, or change the result.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.acl.filtering import team_of
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.errors import NotLeader
-from registry.server.consensus import Consensus
 from registry.state.base import Command, Refused
 from registry.state.kv import KeyWrite
 
-T = TypeVar("T")
 C = TypeVar("C", bound=Command)
-
-_NO_DRY_RUN: Final = Refused("only plain writes and transactions have a dry run", "bad-request")
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -65,34 +60,6 @@ class WriteStep(msgspec.Struct, frozen=True):
     run: Callable[[Write, Proceed], Awaitable[Any]]
 
 
-class WriteSteps:
-    """Runs each write through the steps that cover its command, and then through `last`."""
-
-    def __init__(self, consensus: Consensus, steps: Sequence[WriteStep], last: Proceed) -> None:
-        self._consensus = consensus
-        self._steps = steps
-        self._last = last
-        self._chains: dict[type[Command], Proceed] = {}
-
-    def write(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
-        """Return the result of the command. Raises `NotLeader` unless this server leads."""
-        if not self._consensus.is_leader:
-            raise NotLeader(self._consensus.leader_id)
-        is_dry_run = command.origin is not None and command.origin.is_dry_run
-        if is_dry_run and not command.has_dry_run:
-            return _ready(_NO_DRY_RUN)
-        kind = type(command)
-        return (self._chains.get(kind) or self._chain(kind))(Write(command, token, is_dry_run))
-
-    def _chain(self, kind: type[Command]) -> Proceed:
-        proceed = self._last
-        for step in reversed(self._steps):
-            if issubclass(kind, step.commands):
-                proceed = _before(step, proceed)
-        self._chains[kind] = proceed
-        return proceed
-
-
 def preparation(
     name: str, kind: type[C], prepare: Callable[[C], Awaitable[Command | Refused]]
 ) -> WriteStep:
@@ -105,12 +72,3 @@ def preparation(
         return await proceed(replace(write, command=prepared))
 
     return WriteStep(name, (kind,), run)
-
-
-def _before(step: WriteStep, proceed: Proceed) -> Proceed:
-    run = step.run
-    return lambda write: run(write, proceed)
-
-
-async def _ready(result: Refused) -> Refused:
-    return result

@@ -12,13 +12,13 @@ from typing import Any
 
 import msgspec
 
+from registry.enums import RefusalKind
 from registry.errors import Unavailable
 from registry.hooks import KvValidator, KvWrite, Origin, WriteRefused
 from registry.server.writing.steps import Proceed, Write, WriteStep
 from registry.state import base
 from registry.state.base import Refused
 from registry.state.kv import KeyCommand, KeyWrite
-from registry.words import RefusalKind
 
 #: The error kind that carries the status of a refusal to the HTTP layer.
 _KINDS: dict[int, RefusalKind] = {400: "bad-request", 403: "forbidden"}

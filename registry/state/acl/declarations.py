@@ -14,9 +14,9 @@ from typing import Any
 
 from registry.acl.permissions import ALL_PERMISSIONS, Decision, Permission, Permissions
 from registry.characters import fold
+from registry.enums import Access, Resource
 from registry.errors import PermissionDenied
 from registry.storage.store import Reader
-from registry.words import Access, Resource
 
 
 def validate_declared(kind: type, base: type, *methods: str) -> None:

@@ -14,6 +14,7 @@ from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule, parse_rules
 from registry.acl.templates import rendered_policies
 from registry.characters import fold
+from registry.enums import DefaultPolicy, OpenEnum
 from registry.errors import InvalidRules
 from registry.state.acl.tables import PERMISSIONS_TOPIC as PERMISSIONS_TOPIC
 from registry.state.acl.tables import (
@@ -28,7 +29,6 @@ from registry.state.acl.tables import (
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, AclRole, Token
-from registry.words import DefaultPolicy, Words
 
 #: The maximum number of tokens in one `OutdatedGrants` query.
 PROOFS_MAX: Final = 8192
@@ -52,7 +52,7 @@ class Grant(msgspec.Struct, frozen=True, omit_defaults=True):
     local: bool = False
     has_roles: bool = False
     #: Replaces the default policy if the token could not be looked up.
-    down_policy: Words[Literal["", "allow", "deny"]] = ""
+    down_policy: OpenEnum[Literal["", "allow", "deny"]] = ""
     denies_by_default: bool = False  # tells an agent the default policy of the answering server
 
     def is_expired(self, now_ms: float) -> bool:

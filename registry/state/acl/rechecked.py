@@ -17,11 +17,11 @@ from typing import Any, Final, Union, cast
 import msgspec
 
 from registry.acl.permissions import Decision, Permission, Permissions
+from registry.enums import Access, Resource
 from registry.errors import Rejected
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.state.txn import TxnOutcome
-from registry.words import Access, Resource
 
 OVERTAKEN: Final = Refused("another write changed the same record meanwhile; retry", "conflict")
 

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.characters import SPACES, fold
+from registry.enums import EventAction
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import unfiltered
 from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
@@ -30,7 +31,6 @@ from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.acl import AclLink, AclRole, Policy, Token
-from registry.words import EventAction
 
 #: Touched by each change of a token, policy or role.
 PERMISSIONS_TOPIC: Final = table_topic("acl")

@@ -16,14 +16,14 @@ from registry.state.acl.declarations import (
     hides_name,
     rows_where,
 )
-from registry.state.base import DiscoveryQuery, Kept, Listing, max_index
+from registry.state.base import CachePolicy, DiscoveryQuery, Listing, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.credentials import as_esm_reads, may_be_esm
 from registry.state.catalog.fail_open import mark_failing_open
 from registry.state.catalog.lookup import (
+    CACHED_BY_NODE,
+    CACHED_INSTANCES,
     CATALOG_TABLES,
-    KEPT_BY_NODE,
-    KEPT_INSTANCES,
     find_instances,
     has_meta,
     has_tags,
@@ -106,7 +106,7 @@ class NodeChecks(DiscoveryQuery[list[Check]], tag="health-node", frozen=True, kw
     node: str
 
     rpc_name = "Health.NodeChecks"
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -130,7 +130,7 @@ class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=Tru
     near: str = ""
 
     rpc_name = "Health.ServiceChecks"
-    kept = KEPT_BY_NODE
+    cache_policy = CACHED_BY_NODE
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -155,7 +155,7 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
     near: str = ""
 
     rpc_name = "Health.ChecksInState"
-    kept = KEPT_BY_NODE
+    cache_policy = CACHED_BY_NODE
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_check)
@@ -221,7 +221,7 @@ class ServiceHealth(
     near: str = ""
 
     rpc_name = "Health.ServiceNodes"
-    kept = KEPT_INSTANCES
+    cache_policy = CACHED_INSTANCES
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
@@ -299,7 +299,7 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
     tags: tuple[str, ...] | None = None
     passing_only: bool = False
 
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     rest_factor = 20
     filtered_by = ("node", "service")
     authorize = any_token

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, Final
 
 from registry.acl.permissions import Permissions
-from registry.state.base import Kept, max_index
+from registry.state.base import CachePolicy, max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
@@ -31,10 +31,10 @@ from registry.values.catalog import Node, Service
 
 #: The caching rule for queries that support `near`. With `near`, every write invalidates the cached
 #: result, because a new coordinate can reorder it without touching the query's topics.
-KEPT_BY_NODE = Kept(is_untracked=lambda query: query.near, is_stored=True)
+CACHED_BY_NODE = CachePolicy(is_untracked=lambda query: query.near, is_stored=True)
 #: The caching rule for queries of a service's instances. Every write invalidates a result with
 #: `near`, and also one with `connect`, whose topics cost as much to compute as the query itself.
-KEPT_INSTANCES = Kept(
+CACHED_INSTANCES = CachePolicy(
     is_untracked=lambda query: query.near or query.connect, has_many_watchers=True, is_stored=True
 )
 

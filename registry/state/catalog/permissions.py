@@ -12,6 +12,7 @@ from typing import Any
 
 from registry.acl.permissions import Permissions
 from registry.characters import as_text
+from registry.enums import Access, Resource
 from registry.state.acl.declarations import validate_stored
 from registry.state.catalog.records import (
     fold,
@@ -24,7 +25,6 @@ from registry.state.catalog.records import (
 from registry.storage.store import Reader
 from registry.values.catalog import SERF_CHECK_ID, Check, Service, aliases_of
 from registry.values.leases import leased_service
-from registry.words import Access, Resource
 
 
 def reads_whole_catalog(permissions: Permissions) -> bool:

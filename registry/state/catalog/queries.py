@@ -20,11 +20,11 @@ from registry.state.acl.declarations import (
     rows_where,
     unfiltered,
 )
-from registry.state.base import DiscoveryQuery, Kept, Query, max_index
+from registry.state.base import CachePolicy, DiscoveryQuery, Query, max_index
 from registry.state.catalog import coordinates
 from registry.state.catalog.lookup import (
-    KEPT_BY_NODE,
-    KEPT_INSTANCES,
+    CACHED_BY_NODE,
+    CACHED_INSTANCES,
     find_instances,
     has_meta,
     has_tags,
@@ -91,7 +91,7 @@ class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw
     """The nodes that have every key/value pair of `node_meta`: `list[Node]`."""
 
     rpc_name = "Catalog.ListNodes"
-    kept = KEPT_BY_NODE
+    cache_policy = CACHED_BY_NODE
     waits_for = (table_topic("nodes"),)
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -153,7 +153,7 @@ class ListServices(
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
     rpc_name = "Catalog.ListServices"
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     uses_subject_index = True
     authorize = any_token
 
@@ -208,7 +208,7 @@ class ServiceNodes(
     near: str = ""
 
     rpc_name = "Catalog.ServiceNodes"
-    kept = KEPT_INSTANCES
+    cache_policy = CACHED_INSTANCES
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
@@ -258,7 +258,7 @@ class NodeServices(
     node: str
 
     rpc_name = "Catalog.NodeServices"
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     uses_subject_index = True
     authorize = any_token
 
@@ -423,7 +423,7 @@ class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_on
 
     address: str
 
-    kept = Kept(is_stored=True)
+    cache_policy = CachePolicy(is_stored=True)
     authorize = any_token
     visible = unfiltered
 

@@ -25,12 +25,12 @@ from collections.abc import Iterator
 
 import msgspec
 
+from registry.enums import Resource
 from registry.state.tables import Table
 from registry.state.topics import Topic, feed_topic, table_topic
 from registry.storage.store import Reader
 from registry.values.catalog import Check, CheckSpec, Node, Service, ip_of
 from registry.values.catalog import fold as fold
-from registry.words import Resource
 
 
 class NodeChecksOf(msgspec.Struct, frozen=True):

@@ -3,6 +3,7 @@
 from simulation.checks.availability import Availability
 from simulation.checks.base import Check
 from simulation.checks.dumps import Dumps
+from simulation.checks.durability import Durability
 from simulation.checks.entries import Entries
 from simulation.checks.invariants import Invariants
 from simulation.checks.leaders import Leaders
@@ -10,7 +11,6 @@ from simulation.checks.leases import Leases
 from simulation.checks.leftovers import Leftovers
 from simulation.checks.levels import Levels
 from simulation.checks.logs import Logs
-from simulation.checks.promises import Promises
 from simulation.checks.quorums import Quorums
 from simulation.checks.recovery import Recovery
 from simulation.checks.replicas import Replicas
@@ -18,7 +18,7 @@ from simulation.checks.voters import Voters
 
 CHECKS: list[type[Check]] = [
     Leaders,
-    Promises,
+    Durability,
     Entries,
     Quorums,
     Leases,

@@ -1,7 +1,7 @@
 """On Raft, a majority of the voters stands behind each election and commit (I-7, I-11, I-12).
 
-The check counts messages, and `Promises` shows that each was durable when it left. It cannot count
-disks: a follower may lose its disk while its acknowledgement is on the way.
+The check counts messages, and `Durability` shows that each was durable when it left. It cannot
+count disks: a follower may lose its disk while its acknowledgement is on the way.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Set
 from registry.raft.membership import voter_ids
 from registry.raft.messages import AnyMessage, AppendReply, VoteReply
 from simulation.checks.base import Check
-from simulation.checks.promises import has_synced
+from simulation.checks.durability import has_synced
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.consensus import CoreState, is_on_raft

@@ -30,8 +30,8 @@ def bound(runner: R, dialer: Dialer, scripts: Scripts | None = None) -> R:
 
 
 @contextmanager
-def with_reaper(runner: R) -> Iterator[R]:
-    """Like `bound`, for a runner of programs. The reaper ends with the block."""
+def with_runner(runner: R) -> Iterator[R]:
+    """Like `bound`, for a runner of programs. The runner ends with the block."""
     with closing(Dialer()) as dialer, closing(Scripts()) as scripts:
         yield bound(runner, dialer, scripts)
 

@@ -55,7 +55,7 @@ class MemoryLog:
         return self.configuration_at(self.last_index())
 
     def configuration_at(self, index: int) -> Configuration:
-        """The configuration in force after the entry at `index`."""
+        """The configuration in effect after the entry at `index`."""
         for entry in reversed(self._entries[: index - self.first_index() + 1]):
             if entry.kind is EntryKind.CONFIGURATION:
                 return decode_configuration(entry)

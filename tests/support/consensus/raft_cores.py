@@ -151,7 +151,7 @@ class Cores:
         self.network: list[AnyMessage] = []
         self.lost: list[AnyMessage] = []
         self._cut: set[tuple[str, str]] = set()
-        self.check_promises = True  # a test that breaks promises on purpose sets it to False
+        self.check_durability = True  # a test that breaks promises on purpose sets it to False
         first = configuration_entry(1, 1, configuration_of(*voters, learners=learners))
         self.servers: dict[str, BenchServer] = {}
         for server_id in (*voters, *learners):
@@ -324,7 +324,7 @@ class Cores:
 
     def _send(self, server: BenchServer, messages: Iterable[AnyMessage]) -> None:
         for message in messages:
-            if self.check_promises:
+            if self.check_durability:
                 assert server.has_durable(message), f"sent before it was durable: {message}"
             self.network.append(message)
             self.trace(describe(message))

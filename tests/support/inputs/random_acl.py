@@ -52,7 +52,7 @@ def _one_of_each(rng: random.Random, number: int) -> list[Command]:
         tokens.UpdateToken(token=token),
         tokens.CloneToken(accessor=some_id, **new),
         tokens.DeleteToken(accessor=some_id),
-        tokens.ReapTokens(),
+        tokens.DeleteExpiredTokens(),
         legacy.SetLegacyToken(secret=secret, rules=policy.rules, **new),
         legacy.DestroyLegacyToken(secret=secret),
         replicas.StoreReplicas(replicas=replicas.Replicas((policy,), (role,), (token,))),

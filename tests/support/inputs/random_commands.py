@@ -57,7 +57,7 @@ from registry.state.kv import (
     KvDeleteCas,
     KvDeleteTree,
     KvEndDelay,
-    KvReap,
+    KvPurge,
     KvRelease,
     KvSet,
 )
@@ -243,7 +243,7 @@ class RandomCommands:
         return KvDeleteTree(prefix=self._one(*PREFIXES))
 
     def reap(self) -> Command:
-        return KvReap()
+        return KvPurge()
 
     def release(self) -> Command:
         return KvRelease()

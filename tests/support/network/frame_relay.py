@@ -8,7 +8,7 @@ reads frames from raw sockets on the ports and writes them to the port of the re
 that sender and receiver can delay or drop them.
 
 Rules arrive as JSON lines on the standard input. Each line replaces all rules, and the relay
-answers it with a line of counts when the rules are in force. The relay exits at the end of the
+answers it with a line of counts when the rules are in effect. The relay exits at the end of the
 input.
 
 Node N (from 1) has the MAC address 02:00:00:00:00:N, so the relay need not learn addresses.

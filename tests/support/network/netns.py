@@ -81,7 +81,7 @@ class NamespaceNetwork:
     """`count` nodes that can all reach each other, while the context is active.
 
     Nodes are identified by their addresses; `hosts` has what an agent needs to run on a node.
-    Changes to the cables are in force when the method returns. A link that is neither cut nor
+    Changes to the cables are in effect when the method returns. A link that is neither cut nor
     impaired behaves like `healthy`.
     """
 

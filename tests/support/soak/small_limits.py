@@ -33,7 +33,7 @@ CONFIG = {
 
 CONSTANTS: dict[str, dict[str, object]] = {
     "acl.usage": {"PERMISSIONS_MAX": 200},
-    "agent.acl.resolver": {"KEPT_MAX": 32},
+    "agent.acl.resolver": {"CACHED_MAX": 32},
     # A client that changes its server takes its views along, which would look like growth there.
     "agent.client_backend": {"REBALANCE_S": (86_400.0, 86_400.0)},
     "agent.process.collector": {"FULL_INTERVAL_S": 60.0},

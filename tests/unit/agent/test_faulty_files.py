@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from registry.agent.files import selection
-from registry.agent.files.kept import KEPT_FILE
+from registry.agent.files.last_good import LAST_GOOD_FILE
 from registry.app.validation import validate_paths
 from registry.errors import ConfigError
 from registry.testing.in_process import agent_in_process
@@ -106,11 +106,11 @@ async def test_a_mistake_harms_neither_its_services_nor_other_files(host: Host) 
             assert await ports(agent) == {"web": 1, "api": port}, content
     async with host.agent() as agent:
         assert (await ports(agent))["web"] == 1
-        assert (host.data / KEPT_FILE).stat().st_mode & 0o077 == 0
+        assert (host.data / LAST_GOOD_FILE).stat().st_mode & 0o077 == 0
         (host.files / "web.json").unlink()
         await agent.ok(RELOAD)
         assert list(await ports(agent)) == ["api"]
-        assert b"s3cret" not in (host.data / KEPT_FILE).read_bytes()
+        assert b"s3cret" not in (host.data / LAST_GOOD_FILE).read_bytes()
 
 
 async def test_no_start_with_fewer_protections(host: Host) -> None:
@@ -150,10 +150,10 @@ async def test_an_emptied_file_of_settings_stays_faulty(
     [error] = validate_paths([host.files]).errors.found
     assert "meta.json" in str(error)
 
-    record = (host.data / KEPT_FILE).read_bytes()
-    (host.data / KEPT_FILE).write_bytes(b"")  # a full disk empties both files
+    record = (host.data / LAST_GOOD_FILE).read_bytes()
+    (host.data / LAST_GOOD_FILE).write_bytes(b"")  # a full disk empties both files
     await host.assert_no_start("meta.json")
-    (host.data / KEPT_FILE).write_bytes(record)
+    (host.data / LAST_GOOD_FILE).write_bytes(record)
     host.write("meta", {})
     async with host.agent() as agent:
         assert "rack" not in (await agent.ok("GET agent/self"))["Meta"]

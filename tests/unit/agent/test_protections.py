@@ -85,7 +85,7 @@ def host(tmp_path: Path) -> Host:
         (WRITERS, WRITERS.replace("10.", "11."), []),
         (BLOCK, "", [BLOCKED]),
         (BLOCK, BLOCK.replace("snapshot", "kv"), []),
-        (DENY, "", []),  # without access control, it was never in force
+        (DENY, "", []),  # without access control, it was never in effect
         ("verify_incoming = true", "", [RPC_INCOMING, HTTPS_INCOMING]),
         ("verify_incoming = true", "verify_incoming_rpc = true", [HTTPS_INCOMING]),
         ("verify_incoming_rpc = true", "verify_incoming = false", []),

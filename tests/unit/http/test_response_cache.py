@@ -29,7 +29,7 @@ from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
 from registry.server.server import Server
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
-from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvReap, KvSet
+from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvPurge, KvSet
 from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
 from registry.testing.serving import make_facade, serving
@@ -234,7 +234,7 @@ async def test_a_removed_tombstone_lowers_the_index_of_a_cached_list(single: Ser
     async with api_of(single) as (_, wire):
         before = (await warm(wire, get("kv/a?keys"))).header("X-Consul-Index")
         later_ms = int(datetime.now(UTC).timestamp() * 1000) + 2 * TOMBSTONE_TTL_MS
-        await single.driver.propose(encode_command(KvReap(now_ms=later_ms)))
+        await single.driver.propose(encode_command(KvPurge(now_ms=later_ms)))
         assert int((await wire.request(get("kv/a?keys"))).header("X-Consul-Index")) < int(before)
 
 

@@ -83,7 +83,7 @@ def settings_text(word: str) -> str:
 
 
 @pytest.mark.parametrize(("kind", "suffix"), [(Required, ".json"), (WithDefault, ".other")])
-async def test_the_four_hooks_see_the_settings_in_force(
+async def test_the_four_hooks_see_the_effective_settings(
     tmp_path: Path, kind: type[Required], suffix: str
 ) -> None:
     source = hooks.DefinitionSource(suffix=".other", load=lambda path, text: json.loads(text))

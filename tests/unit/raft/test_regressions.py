@@ -57,7 +57,7 @@ DISKS: WeakKeyDictionary[RaftCore, MemoryLog] = WeakKeyDictionary()
 
 @pytest.fixture
 def in_force(request: pytest.FixtureRequest) -> Iterator[bool]:
-    """Whether the rule that `with_and_without` names is in force during this test."""
+    """Whether the rule that `with_and_without` names is in effect during this test."""
     with without(*request.param):
         yield not request.param
 
@@ -277,7 +277,7 @@ def test_03_a_vote_leaves_only_once_it_is_durable(loses_write: bool) -> None:
 @without("S-3", "R-37")
 def test_03_without_the_rule_two_leaders_win_one_term() -> None:
     cores = Cores("a", "b", "c", pre_vote=False)
-    cores.check_promises = False
+    cores.check_durability = False
     cores.hold_disk("c")
     cores.cut("a", "b")
     cores.cut("b", "a")
@@ -406,7 +406,7 @@ def test_07_without_the_rule_a_leader_counts_what_was_never_verified() -> None:
     assert answer_of(core).match_index == 5
 
 
-# -- 8, 9: the configuration in force -------------------------------------------------------------
+# -- 8, 9: the configuration in effect -------------------------------------------------------------
 
 
 def test_08_a_truncated_configuration_is_undone() -> None:

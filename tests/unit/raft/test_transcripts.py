@@ -5,7 +5,7 @@ Commands (servers are single letters):
     servers a b c [learners=d] [outsiders=e] [setting=value ...]
     log a 1 1 2          entries of these terms after the configuration, before the start
     campaign a | tick a 3 | propose a x y | read a 7 [consistent] | transfer a b
-    change a add-learner d | promote d | demote b | remove b   (based on the one in force)
+    change a add-learner d | promote d | demote b | remove b   (based on the one in effect)
     handle               execute the work of all cores (writes, sends)
     deliver [a->b]       deliver the messages in flight, on all links or on one
     settle               repeat both until there is no more work

@@ -23,7 +23,7 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
-from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_reap_ms
+from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_purge_ms
 from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel, state_level
 from registry.state.locks import KvLock
 from registry.state.machine import encode_command
@@ -204,7 +204,7 @@ async def test_a_leader_removes_expired_tombstones() -> None:
         await server.write(KvSet(key=b"a"))
         await server.driver.submit(encode_command(KvDelete(key=b"a", now_ms=1)))
     async with running(server_on(store)):
-        await until(lambda: next_reap_ms(store) is None)
+        await until(lambda: next_purge_ms(store) is None)
 
 
 async def test_restored_sessions_get_new_timers() -> None:

@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from registry.state.base import Query
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (
-    REAP_MAX,
+    PURGE_MAX,
     TOMBSTONE_TTL_MS,
     TREE_KEYS_MAX,
     KvCas,
@@ -19,9 +19,9 @@ from registry.state.kv import (
     KvDeleteTree,
     KvEntry,
     KvGet,
-    KvReap,
+    KvPurge,
     KvSet,
-    next_reap_ms,
+    next_purge_ms,
 )
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
 from support.agents.state import Replica, key_topics
@@ -124,7 +124,7 @@ def test_deleting_a_missing_key_changes_nothing(replica: Replica) -> None:
     assert replica.apply(KvDelete(key=b"none")) is True
     assert replica.apply(KvDeleteTree(prefix=b"none")) is True
     assert replica.index_of(KvList()) == before
-    assert next_reap_ms(replica.machine.reader) is None
+    assert next_purge_ms(replica.machine.reader) is None
 
 
 def test_deleting_a_tree_deletes_all_keys_with_the_prefix(replica: Replica) -> None:
@@ -243,14 +243,14 @@ class TestIndexOfAListing:
         put(replica, b"t/a", b"u")
         replica.apply(KvDelete(key=b"u"))
         replica.now_ms += TOMBSTONE_TTL_MS
-        assert replica.apply(KvReap()) == 1
+        assert replica.apply(KvPurge()) == 1
         assert replica.index_of(query) == 1
 
     def test_falls_when_tombstones_are_removed(self, replica: Replica, query: Query) -> None:
         put(replica, b"t/a", b"t/b")
         replica.apply(KvDelete(key=b"t/b"))
         replica.now_ms += TOMBSTONE_TTL_MS
-        replica.apply(KvReap())
+        replica.apply(KvPurge())
         assert replica.index_of(query) == 1
 
 
@@ -276,12 +276,12 @@ def test_a_tombstone_is_removed_when_it_expires(replica: Replica) -> None:
     put(replica, b"a")
     replica.apply(KvDelete(key=b"a"))
     due = replica.now_ms + TOMBSTONE_TTL_MS
-    assert next_reap_ms(replica.machine.reader) == due
+    assert next_purge_ms(replica.machine.reader) == due
     replica.now_ms = due - 1
-    assert replica.apply(KvReap()) == 0
+    assert replica.apply(KvPurge()) == 0
     replica.now_ms = due
-    assert replica.apply(KvReap()) == 1
-    assert next_reap_ms(replica.machine.reader) is None
+    assert replica.apply(KvPurge()) == 1
+    assert next_purge_ms(replica.machine.reader) is None
 
 
 def test_a_second_deletion_has_its_own_tombstone(replica: Replica) -> None:
@@ -293,19 +293,19 @@ def test_a_second_deletion_has_its_own_tombstone(replica: Replica) -> None:
     replica.apply(KvDelete(key=b"t/a"))
     put(replica, b"u")
     replica.now_ms += TOMBSTONE_TTL_MS - 1000
-    assert replica.apply(KvReap()) == 1
+    assert replica.apply(KvPurge()) == 1
     assert replica.index_of(KvList(prefix=b"t/")) == 4
     replica.now_ms += 1000
-    assert replica.apply(KvReap()) == 1
-    assert next_reap_ms(replica.machine.reader) is None
+    assert replica.apply(KvPurge()) == 1
+    assert next_purge_ms(replica.machine.reader) is None
 
 
 def test_one_command_removes_a_limited_number_of_tombstones(replica: Replica) -> None:
-    names = [b"%05d" % number for number in range(REAP_MAX + 10)]
+    names = [b"%05d" % number for number in range(PURGE_MAX + 10)]
     replica.apply_all([KvSet(key=name) for name in names])
     replica.apply_all([KvDelete(key=name) for name in names])
     replica.now_ms += TOMBSTONE_TTL_MS
-    assert [replica.apply(KvReap()) for _ in range(3)] == [REAP_MAX, 10, 0]
+    assert [replica.apply(KvPurge()) for _ in range(3)] == [PURGE_MAX, 10, 0]
 
 
 def test_no_rows_of_deleted_keys_are_left_after_reaping(replica: Replica) -> None:
@@ -313,7 +313,7 @@ def test_no_rows_of_deleted_keys_are_left_after_reaping(replica: Replica) -> Non
     replica.apply(KvDeleteTree(prefix=b"t/"))
     replica.apply(KvDelete(key=b"c"))
     replica.now_ms += TOMBSTONE_TTL_MS
-    replica.apply(KvReap())
+    replica.apply(KvPurge())
     left = [key for key, _ in replica.machine.reader.scan(b"skv", b"skw") if b"\x00\x00" in key]
     assert left == []
 
@@ -382,7 +382,7 @@ class KvModel(RuleBasedStateMachine):
     @rule(seconds=st.integers(0, 1200))
     def time_passes(self, seconds: int) -> None:
         self.replica.now_ms += seconds * 1000
-        self.replica.apply(KvReap())
+        self.replica.apply(KvPurge())
 
     @rule(prefix=PREFIXES)
     def listings_agree(self, prefix: bytes) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from registry.state import kv
 from registry.state.catalog.commands import Register
-from registry.state.kv import DATED_DELAYS, RELEASED_MAX, KvEndDelay, KvReap, KvRelease
+from registry.state.kv import DATED_DELAYS, RELEASED_MAX, KvEndDelay, KvPurge, KvRelease
 from registry.state.level import RaiseLevel
 from registry.state.locks import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
@@ -39,7 +39,7 @@ def test_only_the_leader_ends_a_delay_and_its_rows_go_afterwards() -> None:
     replica = newest_replica()
     holder = end_holder(replica, 15)
     replica.now_ms += HOUR_MS
-    replica.apply(KvReap())
+    replica.apply(KvPurge())
     assert_state(replica.machine.reader)
     assert not can_lock(replica)
     locking = KvOperation(verb="lock", key=b"k0", session=session(replica))
@@ -48,7 +48,7 @@ def test_only_the_leader_ends_a_delay_and_its_rows_go_afterwards() -> None:
     replica.apply(KvEndDelay(session=holder))
     assert can_lock(replica)
     replica.now_ms += HOUR_MS
-    replica.apply(KvReap())
+    replica.apply(KvPurge())
     assert not list(replica.machine.reader.scan(STATE + b"kv-d", STATE + b"kv-f"))
 
 

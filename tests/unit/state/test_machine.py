@@ -22,7 +22,7 @@ from registry.state.backup import dump
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.key_listings import KvList
-from registry.state.kv import KvCas, KvDelete, KvDeleteTree, KvGet, KvReap, KvSet
+from registry.state.kv import KvCas, KvDelete, KvDeleteTree, KvGet, KvPurge, KvSet
 from registry.state.locks import KvLock
 from registry.state.machine import (
     SCHEMA,
@@ -177,7 +177,7 @@ def commands() -> st.SearchStrategy[Command]:
         st.builds(KvCas, key=KEYS, value=st.binary(max_size=2), index=st.integers(0, 30)),
         st.builds(KvDelete, key=KEYS),
         st.builds(KvDeleteTree, prefix=KEYS),
-        st.builds(KvReap),
+        st.builds(KvPurge),
         st.builds(KvLock, key=KEYS, session=session),
         st.builds(
             SessionCreate,

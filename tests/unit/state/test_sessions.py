@@ -12,10 +12,10 @@ from registry.state.kv import (
     KvDeleteTree,
     KvEntry,
     KvGet,
-    KvReap,
+    KvPurge,
     KvSet,
     held_keys,
-    next_reap_ms,
+    next_purge_ms,
 )
 from registry.state.level import RaiseLevel
 from registry.state.locks import KEYS_NAMED_MAX, Held, HeldLocks, KvLock, KvUnlock
@@ -445,9 +445,9 @@ def test_expired_lock_delays_are_removed(replica: Replica) -> None:
     session = create(replica, lock_delay_ns=15 * SECOND)
     lock(replica, session)
     replica.apply(SessionDestroy(id=session.id))
-    assert next_reap_ms(replica.machine.reader) == replica.now_ms + 15_000
+    assert next_purge_ms(replica.machine.reader) == replica.now_ms + 15_000
     replica.now_ms += 15_000
-    assert replica.apply(KvReap()) == 1
+    assert replica.apply(KvPurge()) == 1
     assert [key for key, _ in replica.machine.reader.scan(b"skv-delays", b"skv-delayt")] == []
 
 
@@ -457,7 +457,7 @@ def test_removing_an_expired_lock_delay_keeps_a_later_one(replica: Replica) -> N
         assert lock(replica, session) is True
         replica.apply(SessionDestroy(id=session.id))
         replica.now_ms += 10_000
-    replica.apply(KvReap())
+    replica.apply(KvPurge())
     assert lock(replica, create(replica)) is False
 
 

@@ -88,7 +88,7 @@ from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.freeze import GetFreeze
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import KvGet, KvReap
+from registry.state.kv import KvGet, KvPurge
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.locks import HeldLocks
 from registry.state.machine import SCHEMA, StateMachine, encode_command
@@ -321,7 +321,7 @@ def errors_after(commands: Sequence[Command], only: Sequence[Query] = ()) -> Ite
                 (each, stack.enter_context(machine.topics.waiting(each.topics))) for each in watched
             ]
             machine.apply([Entry(index, 1, EntryKind.COMMAND, encode_command(command))])
-        may_fall = isinstance(command, KvReap)
+        may_fall = isinstance(command, KvPurge)
         for each, waiter in sleeping:
             is_woken = waiter.event.is_set()
             if error := each.error(machine, is_woken=is_woken, may_fall=may_fall):

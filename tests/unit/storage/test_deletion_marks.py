@@ -18,7 +18,7 @@ from registry.features.appconfig.rollouts.storage import last_rollout
 from registry.features.appconfig.store.releases import last_number
 from registry.features.queries.state import TEMPLATES
 from registry.state.key_listings import KvList
-from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvDeleteTree, KvGet, KvReap, KvSet
+from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvDeleteTree, KvGet, KvPurge, KvSet
 from registry.storage import Batch, Reader, Store, compaction, rocks
 from registry.storage.rocks import RocksStore
 from registry.testing.process import wait_until
@@ -107,7 +107,7 @@ def test_a_reaped_queue_costs_other_keys_nothing(
     replica.apply_all([KvDeleteTree(prefix=key) if as_trees else KvDelete(key=key) for key in keys])
     deleted_index = replica.index
     replica.now_ms += TOMBSTONE_TTL_MS
-    assert replica.apply(KvReap()) >= len(keys)
+    assert replica.apply(KvPurge()) >= len(keys)
 
     assert steps(lambda: replica.ask(KvGet(key=b"web/missing"))) < FEW
     assert steps(lambda: replica.ask(KvList(prefix=b"web/"))) < FEW

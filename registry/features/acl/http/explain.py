@@ -17,6 +17,7 @@ from registry.api_objects.acl import (
     RuleObject,
     SuggestionObject,
 )
+from registry.enums import is_one_of
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NOT_FOUND, AclRoutes, object_body
 from registry.features.acl.state.explaining import GetCallerPermissions, GetGrant
@@ -33,7 +34,6 @@ from registry.runtime.wall_clock import now_ms
 from registry.state.acl.grants import Grant, permissions_of
 from registry.values.fields.decoding import ListKind, ObjectKind
 from registry.values.text.times import time_text
-from registry.words import is_one_of
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)
 

@@ -9,6 +9,7 @@ from registry.acl.legacy import translate_rules
 from registry.acl.permissions import ACCESSES, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX
 from registry.api_objects.base import ApiObject
+from registry.enums import is_one_of
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NO_UUID, NOT_FOUND, TOO_LARGE, AclRoutes, find_one
 from registry.features.acl.http.tokens import ACCESSOR
@@ -19,7 +20,6 @@ from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
 from registry.values.fields.decoding import ListKind
-from registry.words import is_one_of
 
 routes = AclRoutes()
 

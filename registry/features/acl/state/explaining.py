@@ -6,11 +6,11 @@ import msgspec
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule
+from registry.enums import DefaultPolicy
 from registry.state.acl.declarations import any_token
 from registry.state.acl.grants import Grant, grant_of_token
 from registry.state.acl.tables import AclQuery, acl_index, find_token
 from registry.storage.store import Reader
-from registry.words import DefaultPolicy
 
 
 class CallerPermissions(msgspec.Struct, frozen=True):

@@ -60,7 +60,7 @@ LIFETIME_NS_MAX: Final = 2**63 - 1  # the maximum of Go's `time.Duration`
 RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
 #: The most expired tokens that one command deletes, so that it takes only a few milliseconds.
-_REAPED_MAX: Final = 64
+_PURGED_MAX: Final = 64
 
 
 class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_only=True):
@@ -236,11 +236,13 @@ class DeleteToken(AclCommand[None], tag="acl-token-delete", frozen=True, kw_only
         return None
 
 
-class ReapTokens(InternalAclCommand[None], tag="acl-token-reap", frozen=True, kw_only=True):
+class DeleteExpiredTokens(
+    InternalAclCommand[None], tag="acl-token-reap", frozen=True, kw_only=True
+):
     """Delete some expired tokens, the oldest first."""
 
     def apply(self, tx: Transaction) -> None:
-        for _ in range(_REAPED_MAX):
+        for _ in range(_PURGED_MAX):
             token = first_to_expire(tx)
             if token is None or not token.is_expired(tx.now_ms):
                 return

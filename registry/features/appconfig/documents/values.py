@@ -11,16 +11,16 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from registry.enums import OpenEnum
 from registry.errors import InvalidInput
-from registry.words import Words
 
 #: How a file is read. A manifest can also say "whole" or "schema", which have no values.
-FileFormat = Words[
+FileFormat = OpenEnum[
     Literal["", "yaml", "json", "toml", "properties", "env", "ini", "whole", "schema"]
 ]
 
 #: Whose rules apply to a file; "" for the plain rules of its format.
-Dialect = Words[Literal["", "spring", "dotnet", "helm", "dynaconf", "rails", "yaml-1.1"]]
+Dialect = OpenEnum[Literal["", "spring", "dotnet", "helm", "dynaconf", "rails", "yaml-1.1"]]
 
 HIDDEN: Final = "<hidden>"
 SERVE_WHOLE: Final = "To serve the file as it is, give it `format: whole` in the manifest"

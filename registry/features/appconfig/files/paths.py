@@ -10,12 +10,12 @@ from typing import Final, Literal
 import msgspec
 
 from registry.characters import is_printable
+from registry.enums import OpenEnum
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.values import Dialect, FileFormat
-from registry.words import Words
 
 #: What a file is for. A "whole" file is served unparsed.
-Role = Words[Literal["values", "schema", "manifest", "whole"]]
+Role = OpenEnum[Literal["values", "schema", "manifest", "whole"]]
 
 PATH_BYTES_MAX: Final = 255  # also what file systems allow for one name
 

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.enums import EventAction
 from registry.features.appconfig.store.commits import (
     Commit,
     forget_commits,
@@ -20,7 +21,6 @@ from registry.features.appconfig.store.rights import ROOT, folder_of
 from registry.state.base import Command, Event, Transaction
 from registry.state.level import state_level
 from registry.storage.store import Reader
-from registry.words import EventAction
 
 #: Recording a commit needs write on all keys with this prefix. The keys need not exist.
 RECORDER_PREFIX: Final = "_commits/"

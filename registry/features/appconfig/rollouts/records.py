@@ -16,15 +16,15 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from registry.api_objects.rollouts import State
+from registry.enums import OpenEnum
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.revisions import Profiles
 from registry.values.catalog import PASSING, RESTART_NAME, WARNING, fold
 from registry.values.fields.levels import Since
 from registry.values.health.capacity import MAINTENANCE
-from registry.words import Words
 
-Phase = Words[Literal["", "starting", "baking", "confirming", "returning"]]
+Phase = OpenEnum[Literal["", "starting", "baking", "confirming", "returning"]]
 
 #: The health of an instance that is no longer registered, or whose agent has failed.
 GONE: Final = "gone"

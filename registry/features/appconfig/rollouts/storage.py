@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
 from registry.api_objects.waiting_files import ALREADY_SERVED
+from registry.enums import EventAction
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.records import (
     BAKING,
@@ -39,7 +40,6 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import fold
 from registry.values.fields.levels import Since
-from registry.words import EventAction
 
 #: The most instances of a rollout that the API lists, and that are stored after it ends.
 SHOWN_MAX: Final = 200

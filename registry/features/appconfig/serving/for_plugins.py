@@ -13,6 +13,7 @@ from registry.acl.permissions import Permissions
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
 from registry.characters import is_printable
+from registry.enums import Resource
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
@@ -32,7 +33,6 @@ from registry.http.requests.query_string import NO_PARAMETERS
 from registry.plugin_api import Configuration, InstanceReport, Read, Result
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, WriteOrigin
-from registry.words import Resource
 
 _FORMATS: Final = (*MEDIA, VARIABLES, SPRING, SPRING_SOURCES)
 _DIGEST: Final = re.compile(f"[0-9a-f]{{0,{DIGEST_CHARACTERS_MAX}}}")

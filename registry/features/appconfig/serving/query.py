@@ -39,7 +39,7 @@ from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import folder_of, may_read, prefix_of
 from registry.state.acl.declarations import any_token, unfiltered
-from registry.state.base import Kept, Query
+from registry.state.base import CachePolicy, Query
 from registry.state.catalog.records import fold
 from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
@@ -151,7 +151,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
     is_node_guessed: bool = False  # if True, the instance may be on another node than `node`
     is_loopback: bool = False  # whether the client is on the same host as `node`
 
-    kept = Kept(outlasts_servers=True, is_stored=True)
+    cache_policy = CachePolicy(outlasts_servers=True, is_stored=True)
     authorize = any_token
     visible = unfiltered
 

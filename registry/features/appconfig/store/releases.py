@@ -12,13 +12,13 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.enums import EventAction
 from registry.features.appconfig.store.rights import ROOT, folder_of, may_list, may_read_claims
 from registry.state.authors import Author
 from registry.state.base import Event, Refused, Transaction
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
-from registry.words import EventAction
 
 MESSAGE_CHARACTERS_MAX: Final = 1024
 

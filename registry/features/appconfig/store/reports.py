@@ -12,6 +12,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from registry.enums import OpenEnum
 from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import SERVICES, fold
 from registry.state.invariants import Invariants, assert_owned
@@ -20,9 +21,8 @@ from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service
-from registry.words import Words
 
-ReportState = Words[Literal["", "fetched", "applied", "rejected"]]
+ReportState = OpenEnum[Literal["", "fetched", "applied", "rejected"]]
 
 #: The states of a report. A read implies "fetched"; the client has to report the other two.
 FETCHED: Final = "fetched"

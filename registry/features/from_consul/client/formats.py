@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from registry.agent.local.maintenance import MAINTENANCE, maintenance_check
 from registry.agent.local.persistence import StoredCheck, StoredService
-from registry.agent.local.preparing import complete_service, stand_in
+from registry.agent.local.preparing import complete_service, critical_placeholder
 from registry.agent.records import UNUSABLE
 from registry.config.definition_reader import check_kind, service_kind
 from registry.config.definition_rules import validate_check, validate_service
@@ -94,7 +94,7 @@ def read_check_file(raw: bytes, types: Sequence[CheckType], dropped: Dropped) ->
         known = CheckDefinition(
             id=check.id, name=check.name, service_id=check.service_id, token=file.token
         )
-        return StoredCheck(check=stand_in(known, error), type=UNUSABLE)
+        return StoredCheck(check=critical_placeholder(known, error), type=UNUSABLE)
     return StoredCheck(check=replace(definition, service_id=check.service_id, token=file.token))
 
 

@@ -71,15 +71,15 @@ async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
             reader = state.machine.reader
             wait_s = timer.wait_s(reader, now_ms(), time.monotonic())
             wanted = _command_of(setting, status_of(reader))
-            is_in_force = wanted.is_in_force(reader)
-            if is_in_force and wait_s is None:
+            is_in_effect = wanted.is_in_effect(reader)
+            if is_in_effect and wait_s is None:
                 await changed.event.wait()
-            elif is_in_force and wait_s:
+            elif is_in_effect and wait_s:
                 await is_set_within(changed.event, wait_s + _GATHER_S)
             else:
-                if not is_in_force:
+                if not is_in_effect:
                     _warn_of_losses(reader, wanted)
-                command = TidyVersions() if is_in_force else wanted
+                command = TidyVersions() if is_in_effect else wanted
                 if not await try_write(state.propose(command), logger, _ACTION):
                     await is_set_within(changed.event, _RETRY_S)
 

@@ -91,7 +91,7 @@ class SetVersioning(Command[None], tag="versions-set", frozen=True, kw_only=True
 
     authorize = servers_only
 
-    def is_in_force(self, reader: Reader) -> bool:
+    def is_in_effect(self, reader: Reader) -> bool:
         status = status_of(reader)
         names = {each.name for each in status.prefixes}
         return names == set(self.prefixes) and status.limits == self.limits

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from registry.agent.checks.probes import CALM_S, YOUNG_MAX, YOUNG_S, Probes
+from registry.agent.checks.probes import CALM_S, STARTING_MAX, STARTING_S, Probes
 from registry.agent.checks.scheduler import StartQueue, run_check
 from registry.agent.outbound import dialer as dialer_module
 from registry.agent.outbound.dialer import Dialer
@@ -31,7 +31,7 @@ from registry.runtime import open_files
 from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 from support.agents.local_agent import KINDS, make_local, running, state_of, ttl
-from support.agents.probes import bound, with_reaper
+from support.agents.probes import bound, with_runner
 from support.timing.manual_clock import ManualClock
 
 PASS = CheckResult("passing", "ok")
@@ -174,12 +174,12 @@ async def test_a_failure_during_a_stall_gets_a_second_attempt(
 async def test_checks_that_are_due_together_start_in_groups() -> None:
     async with an_agent() as agent:
         target = Target()
-        for _ in range(3 * YOUNG_MAX):
+        for _ in range(3 * STARTING_MAX):
             last = agent.probe(target)
         await agent.clock.settle()
-        assert target.runs == YOUNG_MAX
-        await agent.clock.advance(2.1 * YOUNG_S)
-        assert target.runs == 3 * YOUNG_MAX  # targets that hang do not keep their slots
+        assert target.runs == STARTING_MAX
+        await agent.clock.advance(2.1 * STARTING_S)
+        assert target.runs == 3 * STARTING_MAX  # targets that hang do not keep their slots
         target.answer.set()
         assert await last == PASS
 
@@ -332,10 +332,10 @@ async def test_an_address_that_fails_or_hangs_does_not_hide_the_next(
 
 
 async def test_the_timeout_of_a_script_starts_with_the_program(dialer: Dialer) -> None:
-    with with_reaper(runner_of(dialer, Args=["sh", "-c", "echo $PPID"])) as runner:
+    with with_runner(runner_of(dialer, Args=["sh", "-c", "echo $PPID"])) as runner:
         first = await runner.run()
         async with an_agent() as agent:
-            os.kill(int(first.output), signal.SIGSTOP)  # as if the reaper were busy
+            os.kill(int(first.output), signal.SIGSTOP)  # as if the runner were busy
             probe = agent.probe(runner)
             await agent.clock.advance(10)
             os.kill(int(first.output), signal.SIGCONT)

@@ -23,7 +23,7 @@ from registry.errors import Overloaded
 from registry.hooks import CheckResult, CheckStatus
 from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import MILLISECOND, SECOND
-from support.agents.probes import run_once, with_reaper
+from support.agents.probes import run_once, with_runner
 from support.agents.stubborn import gate, is_running
 from support.runs.campaign import assert_in_time
 from support.timing.manual_clock import ManualClock
@@ -39,7 +39,7 @@ def shell(text: str) -> CheckDefinition:
 
 
 async def result_of(runner: script.ScriptRunner, timeout_ns: int = 10 * SECOND) -> CheckResult:
-    with with_reaper(runner):
+    with with_runner(runner):
         return await run_once(runner, timeout_ns)
 
 
@@ -56,7 +56,7 @@ async def output_at_timeout(text: str, timeout_ns: int, is_ready: Callable[[], b
         await clock.advance(0.1)
         return probe.done()
 
-    with with_reaper(runner):
+    with with_runner(runner):
         async with asyncio.TaskGroup() as group:
             probe = group.create_task(Probes(Metrics(), clock).run(runner, "s", timeout_ns))
             await until(is_ready)
@@ -83,7 +83,7 @@ async def test_a_silent_failure_shows_its_exit_status() -> None:
 async def test_only_a_lasting_limit_of_processes_fails_the_check() -> None:
     clock = ManualClock()
     runner = script.ScriptRunner(shell("true"))
-    with with_reaper(runner):
+    with with_runner(runner):
         runner.bind(replace(runner.context, clock=clock))
         for _ in range(2):  # the second shortage gets the whole time again
             runner.context.scripts.close()
@@ -185,7 +185,7 @@ async def test_a_killed_check_runs_again_when_its_output_has_closed(tmp_path: Pa
     with ExitStack() as stack:
         with gate(tmp_path) as wait:
             definition = shell(f"timeout 100 sh -c 'echo >> {runs}; {wait}'; echo fine")
-            first = stack.enter_context(with_reaper(script.ScriptRunner(definition)))
+            first = stack.enter_context(with_runner(script.ScriptRunner(definition)))
             async with asyncio.TaskGroup() as group:
                 task = group.create_task(first.run())
                 await until(runs.exists)
@@ -232,7 +232,7 @@ async def test_timeout_kills_the_whole_process_group(tmp_path: Path) -> None:
 async def test_cancelling_a_check_kills_it(tmp_path: Path) -> None:
     pid_file = tmp_path / "pid"
     runner = script.ScriptRunner(shell(f"echo $$ > {pid_file}; exec sleep 30"))
-    with with_reaper(runner):
+    with with_runner(runner):
         async with asyncio.TaskGroup() as group:
             task = group.create_task(runner.run())
             await until(lambda: pid_file.exists() and bool(pid_file.read_text().strip()), seconds=5)

@@ -9,7 +9,7 @@ import pytest
 
 from registry.agent.views.freshness import CURRENT, Demand, may_answer
 from registry.agent.views.view import View
-from registry.state.base import Kept, Query, ReadOptions, ReadResult
+from registry.state.base import CachePolicy, Query, ReadOptions, ReadResult
 from registry.state.kv import KvGet
 
 #: The read, what is proved of the result, its age, and whether it may answer.
@@ -60,8 +60,8 @@ def test_a_query_is_only_kept_by_its_own_declaration() -> None:
     class OtherGet(KvGet, frozen=True):
         pass
 
-    assert (bool(KvGet.kept), OtherGet.kept) == (True, None)
+    assert (bool(KvGet.cache_policy), OtherGet.cache_policy) == (True, None)
     with pytest.raises(TypeError, match="must declare `waits_for` or `topics`"):
 
         class NeverOutdated(Query, frozen=True):
-            kept = Kept()
+            cache_policy = CachePolicy()

@@ -621,7 +621,7 @@ async def test_each_token_sees_what_it_would_read(agent: Guarded) -> None:
     queries += [ServiceHealth(name="web"), ServiceHealth(name="none"), ServiceNodes(name="web")]
     queries += [NodeChecks(node="none"), ServiceChecks(name="web"), ChecksInState(state="any")]
     queries += [AllHealth(), FindAddress(address="10.0.0.1")]
-    kept = {each for each in SCHEMA.queries if each.kept and ".state." in each.__module__}
+    kept = {each for each in SCHEMA.queries if each.cache_policy and ".state." in each.__module__}
     assert {KvGet, *map(type, queries)} == kept  # `KvGet` is not filtered
     tokens = [
         await agent.token(key=":read", node=":read", service=":read"),

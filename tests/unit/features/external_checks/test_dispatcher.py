@@ -184,9 +184,9 @@ def test_only_a_failure_that_was_seen_all_the_time_is_reaped(
     fleet.run(SILENT_TICKS + 1)
     fleet.finds = {"a": "critical"}
     fleet.run(90)
-    assert not fleet.dispatcher.must_reap(KEYS[0])
+    assert not fleet.dispatcher.must_deregister(KEYS[0])
     fleet.run(SETTLE_TICKS)
-    assert fleet.dispatcher.must_reap(KEYS[0])
+    assert fleet.dispatcher.must_deregister(KEYS[0])
 
 
 def test_the_number_of_probers_is_limited() -> None:

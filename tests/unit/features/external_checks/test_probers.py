@@ -34,7 +34,7 @@ def quick_probers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(prober, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(definitions, "INTERVAL_NS_DEFAULT", 200_000_000)
     monkeypatch.setattr(definitions, "CHECK_INTERVAL_NS_MIN", 0)
-    monkeypatch.setattr(dispatcher, "REAP_TICKS_MIN", 1)
+    monkeypatch.setattr(dispatcher, "DEREGISTER_TICKS_MIN", 1)
 
 
 class Target:

@@ -156,7 +156,7 @@ def test_a_prefix_returns_only_after_its_old_versions_are_gone() -> None:
     for value in (b"1", b"2"):
         replica.apply_all([KvSet(key=b"config/%d" % at, value=value) for at in range(2 * PIECE)])
     replica.apply_all([SetVersioning(prefixes=()), KvDelete(key=b"config/99")])
-    while not back.is_in_force(replica.machine.reader):
+    while not back.is_in_effect(replica.machine.reader):
         replica.apply(back)
     tidy(replica)
     assert (values(replica, b"config/98"), values(replica, b"config/99")) == ([b"2"], [])

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
 from registry.errors import NoPath, Overloaded, PermissionDenied, PrimaryChanged, Rejected
-from registry.features.acl.expiry import reap_tokens
+from registry.features.acl.expiry import delete_expired_tokens
 from registry.features.acl.state.bootstrap import BootstrapAcl
 from registry.features.acl.state.legacy import ListLegacyTokens
 from registry.features.acl.state.policies import DeletePolicy, GetPolicy, SetPolicy
@@ -234,7 +234,7 @@ async def test_the_leader_deletes_expired_tokens() -> None:
     state = Datacenter()
     state.apply(SetUpAcl())
     async with asyncio.timeout(10), asyncio.TaskGroup() as group:
-        leading = group.create_task(reap_tokens(state.machine, state.propose))
+        leading = group.create_task(delete_expired_tokens(state.machine, state.propose))
         state.now_ms = 1 << 42  # in the next century
         later = state.apply(CreateToken(token=Token(), ttl_ns=HOUR))
         state.now_ms = 1

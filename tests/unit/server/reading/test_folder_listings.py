@@ -18,7 +18,7 @@ from registry.server.reading.folder_listings import FolderListings
 from registry.state import key_listings, kv, recent
 from registry.state.base import Command
 from registry.state.key_listings import KvKeys
-from registry.state.kv import KvDelete, KvDeleteTree, KvReap, KvSet
+from registry.state.kv import KvDelete, KvDeleteTree, KvPurge, KvSet
 from support.agents.state import Replica
 
 SOME_PERMISSIONS = Permissions([AclRule("key", "a/b/c", True, "deny")], "allow")
@@ -39,7 +39,7 @@ def any_change(rng: random.Random) -> Command:
     key = "/".join(rng.choices("abc", k=rng.choice((2, 3, 3, 3)))).encode()
     write = KvSet(key=key, flags=rng.randrange(2))
     tree = key[: rng.randrange(5)]
-    changes = [write, KvDelete(key=key), KvDeleteTree(prefix=tree), KvReap()]
+    changes = [write, KvDelete(key=key), KvDeleteTree(prefix=tree), KvPurge()]
     return rng.choices(changes, (20, 5, 1, 3))[0]
 
 

@@ -12,7 +12,7 @@ from registry.plugins import Plugins
 from registry.server.writing.validation import plugin_refusal, public_writes
 from registry.state import base
 from registry.state.base import Command, Refused
-from registry.state.kv import KeyCommand, KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvReap, KvSet
+from registry.state.kv import KeyCommand, KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvPurge, KvSet
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.txn import KvOperation, NodeOperation, Txn
 from registry.values.catalog import Node
@@ -41,7 +41,7 @@ def kv_writes(command: Command) -> Sequence[KvWrite]:
         (KvDeleteCas(key=b"a", index=1), [("delete-cas", "a", None, 0)]),
         (KvDeleteTree(prefix=b"a"), [("delete-tree", "a", None, 0)]),
         (Txn(operations=OPERATIONS), [("set", "a", b"1", 0), ("delete-tree", "b", None, 0)]),
-        (KvReap(), []),
+        (KvPurge(), []),
     ],
     ids=lambda value: type(value).__name__,
 )

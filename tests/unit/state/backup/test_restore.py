@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from registry.enums import Verb
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import in_background
 from registry.server.skipping import log_failure
@@ -32,7 +33,6 @@ from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch, Staged, Store
-from registry.words import Verb
 from support.agents.state import START_MS, Replica, checksum
 from support.invariants import assert_state
 

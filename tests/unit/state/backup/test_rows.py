@@ -53,7 +53,7 @@ from registry.state.kv import (
     KvDelete,
     KvDeleteTree,
     KvEntry,
-    KvReap,
+    KvPurge,
     KvRelease,
     KvSet,
 )
@@ -346,7 +346,7 @@ QUERIES: list[Query] = [
 ]
 
 COMMANDS: list[Command] = [
-    KvReap(),
+    KvPurge(),
     KvRelease(),
     KvRelease(),
     Register(node="n", id=NODE_ID, address="10.0.0.2", service=Service(id="web-1", name="api")),

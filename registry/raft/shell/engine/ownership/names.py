@@ -38,7 +38,7 @@ class _AnyNameRecord(NameRecord, frozen=True):
 
 
 class LogEnd(msgspec.Struct, frozen=True):
-    """The last record of a log, and the configuration that is in force after it."""
+    """The last record of a log, and the configuration that is in effect after it."""
 
     position: int
     checksum: int

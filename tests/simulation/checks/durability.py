@@ -16,7 +16,7 @@ from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 
 
-class Promises(Check):
+class Durability(Check):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._votes: dict[tuple[str, int], str] = {}  # voter and term -> candidate

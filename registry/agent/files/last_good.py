@@ -22,7 +22,7 @@ from registry.runtime.private_files import replace_private_file, sync_directory
 
 logger = logging.getLogger("registry.agent")
 
-KEPT_FILE = "last-good-files"
+LAST_GOOD_FILE = "last-good-files"
 
 _EMPTIED = (
     "the file is empty, so the agent would lose its settings; write it again. "
@@ -48,12 +48,13 @@ def store_versions(data_dir: Path, versions: Mapping[str, ConfigSource]) -> None
         return
     content = msgspec.msgpack.encode(texts)
     try:
-        replace_private_file(data_dir / KEPT_FILE, checksum(content) + b" " + content)
+        replace_private_file(data_dir / LAST_GOOD_FILE, checksum(content) + b" " + content)
         sync_directory(data_dir)
     except OSError as error:
         logger.warning("cannot store the last good versions of the files: error=%s", error)
         with suppress(OSError):
-            os.truncate(data_dir / KEPT_FILE, 0)  # an outdated version must not return at a restart
+            # An outdated version must not return at a restart.
+            os.truncate(data_dir / LAST_GOOD_FILE, 0)
 
 
 def stored_versions(
@@ -69,7 +70,7 @@ def stored_versions(
     if flags.dev or not data_dir or has_consul_run(data_dir):
         return None
     own = own_directory(data_dir)
-    if not os.path.lexists(own / KEPT_FILE):
+    if not os.path.lexists(own / LAST_GOOD_FILE):
         return None
     if (texts := _read_texts(own)) is None:  # any file may have had settings
         texts = dict.fromkeys(_key(each.name) for each in sources if each.is_file)
@@ -83,16 +84,16 @@ def stored_versions(
 
 
 def lost_settings(
-    paths: Sequence[str], sources: Sequence[ConfigSource], kept: Mapping[str, ConfigSource]
+    paths: Sequence[str], sources: Sequence[ConfigSource], last_good: Mapping[str, ConfigSource]
 ) -> dict[str, ConfigError]:
     """Return an error for each file in `paths` that had settings, still exists, and gives nothing.
 
-    `sources` are what was read from `paths` now, and `kept` the last good versions. Blocks.
+    `sources` are what was read from `paths` now, and `last_good` the last good versions. Blocks.
     """
     contents = {each.name: each.content for each in sources}
     given = set(map(_key, paths))
     errors: dict[str, ConfigError] = {}
-    for name in (name for name, each in kept.items() if each.content is Content.SETTINGS):
+    for name in (name for name, each in last_good.items() if each.content is Content.SETTINGS):
         is_given = _key(name) in given or os.path.dirname(_key(name)) in given
         if contents.get(name) is Content.EMPTY:
             errors[name] = Unreadable(_EMPTIED, file=name)
@@ -118,7 +119,7 @@ def _key(name: str) -> bytes:
 def _read_texts(data_dir: Path) -> _Texts | None:
     """Return None if the file is missing or damaged."""
     try:
-        crc, _, content = (data_dir / KEPT_FILE).read_bytes().partition(b" ")
+        crc, _, content = (data_dir / LAST_GOOD_FILE).read_bytes().partition(b" ")
         return msgspec.msgpack.decode(content, type=_Texts) if crc == checksum(content) else None
     except (OSError, msgspec.DecodeError):
         return None

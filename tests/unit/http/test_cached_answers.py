@@ -229,7 +229,7 @@ async def test_a_default_read_of_a_configuration_waits_for_a_slow_leader(
     read = Reads.read
 
     async def slow(reads: Reads, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
-        if options.mode == "default" and query.kept and query.kept.outlasts_servers:
+        if options.mode == "default" and query.cache_policy and query.cache_policy.outlasts_servers:
             await asyncio.sleep(0.2)
         return await read(reads, query, options, token)
 
@@ -249,7 +249,7 @@ async def test_a_default_read_of_a_configuration_waits_once_for_a_silent_leader(
     is_silent = False
 
     async def held(reads: Reads, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
-        if is_silent and query.kept and query.kept.outlasts_servers:
+        if is_silent and query.cache_policy and query.cache_policy.outlasts_servers:
             await asyncio.Event().wait()
         return await read(reads, query, options, token)
 
@@ -299,7 +299,7 @@ async def test_the_view_of_a_query_follows_the_token_of_that_query(scene: Scene)
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.slow)])
-async def test_kept_answers_equal_plain_ones(scene: Scene, rounds: int) -> None:
+async def test_cached_answers_equal_plain_ones(scene: Scene, rounds: int) -> None:
     await scene.fill()
     changes = [scene.change_layer, scene.change_name, scene.change_policies, scene.revoke]
     changes += [scene.change_catalog] * 2

@@ -14,13 +14,13 @@ from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-#: Shortest pause of the reaper. After a restart it lets overdue checks run first, because their
+#: Shortest pause of this task. After a restart it lets overdue checks run first, because their
 #: services may have recovered.
 PAUSE_S_MIN = 10.0
 
 
-class ReapedState(Protocol):
-    """What the reaper needs of the local state."""
+class CheckedServices(Protocol):
+    """What this task needs of the local state."""
 
     config: AgentConfig
     clock: Clock
@@ -30,7 +30,7 @@ class ReapedState(Protocol):
     async def remove_service(self, service_id: str) -> bool: ...
 
 
-async def reap(local: ReapedState) -> None:
+async def deregister_critical(local: CheckedServices) -> None:
     """Remove each service that has been critical for too long, until cancelled."""
     while True:
         left_s = min((_left_s(local, check) for check in local.checks.values()), default=math.inf)
@@ -40,7 +40,7 @@ async def reap(local: ReapedState) -> None:
             await _remove_service_of(local, check)
 
 
-def _left_s(local: ReapedState, check: LocalCheck) -> float:
+def _left_s(local: CheckedServices, check: LocalCheck) -> float:
     after_ns = check.definition.deregister_critical_service_after_ns
     if not after_ns or not check.service_id or check.critical_since is None:
         return math.inf
@@ -51,7 +51,7 @@ def _left_s(local: ReapedState, check: LocalCheck) -> float:
     return check.critical_since + after_s - local.clock.monotonic()
 
 
-async def _remove_service_of(local: ReapedState, check: LocalCheck) -> None:
+async def _remove_service_of(local: CheckedServices, check: LocalCheck) -> None:
     try:
         if await local.remove_service(check.service_id):
             logger.info(
