@@ -153,7 +153,7 @@ def test_each_package_has_its_version_and_licence(host: Host, archive: Path) -> 
 def test_the_agents_have_their_name_and_need_not_compile(host: Host) -> None:
     names = host.run("for f in registry-cluster/data/*.pid; do cat /proc/$(cat $f)/comm; done")
     assert names.split() == ["registry"] * 3
-    imports = host.run(f"{CURRENT}/python -v -c 'import registry.agent.process.main' 2>&1")
+    imports = host.run(f"{CURRENT}/isolated/python -v -c 'import registry.agent.process.main' 2>&1")
     sources = re.findall(r"code object from '?(.*?)'?$", imports, re.M)
     assert sources
     assert all(each.endswith(".pyc") for each in sources)

@@ -41,12 +41,12 @@ def main():
 """
 
 
-def make_build(root: Path) -> Path:
+def make_build(root: Path, program: str = PROGRAM) -> Path:
     (root / "libexec").mkdir(parents=True)
     (root / "libexec/python").symlink_to(Path(sys.executable).resolve())
     (root / "lib/registry").mkdir(parents=True)
     (root / "lib/registry/__init__.py").touch()
-    (root / "lib/registry/__main__.py").write_text(PROGRAM)
+    (root / "lib/registry/__main__.py").write_text(program)
     (root / "lib/late.py").write_text(f"BUILD = {root.name!r}")
     library = sysconfig.get_path("stdlib")
     add_launchers(root, ["lib", library, f"{library}/lib-dynload"])
@@ -76,6 +76,46 @@ def test_a_program_keeps_to_its_build_and_passes_on_its_variables(
 
     again = subprocess.run([program], input=b"\n", stdout=pipe, check=False)
     assert json.loads(again.stdout.splitlines()[1])["builds"] == ["new build"] * 2
+
+
+#: Reports the modules that it can import, and so does each kind of child process.
+IMPORTING = """
+import importlib.util, json, multiprocessing, subprocess, sys
+from concurrent.futures import ProcessPoolExecutor
+
+def found():
+    return [name for name in ("own", "linked", "foreign") if importlib.util.find_spec(name)]
+
+def main():
+    code = "import json, registry.__main__ as m; print(json.dumps(m.found()))"
+    seen = [found(), json.loads(subprocess.check_output([sys.executable, "-c", code]))]
+    for method in ("spawn", "forkserver"):
+        context = multiprocessing.get_context(method)
+        with ProcessPoolExecutor(1, context) as pool:
+            seen.append(pool.submit(found).result())
+    print(json.dumps([sys.prefix, seen]))
+"""
+
+
+@pytest.mark.parametrize("place", ["none", "home", "PYTHONUSERBASE", "above", "PYTHONEXECUTABLE"])
+def test_a_program_and_its_children_import_only_from_the_build(tmp_path: Path, place: str) -> None:
+    root = make_build(tmp_path / "opt/build", IMPORTING)
+    packages = "lib/python{}.{}/site-packages".format(*sys.version_info)
+    (root / packages).mkdir(parents=True)
+    (root / packages / "own.py").touch()
+    (root / packages / "library.pth").write_text("elsewhere\n")
+    (root / packages / "elsewhere").mkdir()
+    (root / packages / "elsewhere/linked.py").touch()
+
+    outside = tmp_path / {"home": ".local", "above": "opt"}.get(place, "other")
+    (outside / packages).mkdir(parents=True)
+    (outside / packages / "foreign.py").touch()
+    (outside / "pyvenv.cfg").write_text(f"home = {Path(sys.executable).resolve().parent}\n")
+    variables = {"PYTHONUSERBASE": str(outside), "PYTHONEXECUTABLE": f"{outside}/bin/python"}
+    given = {"HOME": str(tmp_path)} | {k: v for k, v in variables.items() if k == place}
+    done = subprocess.run([root / "bin/registry"], env=given, capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout) == [str(root), [["own", "linked"]] * 4]
 
 
 def test_the_path_of_the_build_is_replaced_without_moving_binary_data() -> None:

@@ -7,9 +7,12 @@ archives must be rewritten after unpacking, or be built for one path.
 
     bin/             the launchers in `archive_files`: registry, python and pip
     libexec/python   the interpreter
-    python           a link to the interpreter, and the `sys.executable` of the registry
-    python._pth      makes that link ignore PYTHONHOME and PYTHONPATH, also in helper processes
+    pyvenv.cfg       turns off the user's site-packages
+    isolated/python  a link to the interpreter, and the `sys.executable` of the registry
+    isolated/python._pth  makes that link ignore PYTHONHOME and PYTHONPATH
 
+Files, unlike options and variables, also apply to each Python that the registry or a plugin starts.
+Python looks for `pyvenv.cfg` one directory above its executable, so no executable lies at the top.
 pip does not use the link, because it needs PYTHONPATH to build a package.
 """
 
@@ -192,8 +195,13 @@ def add_launchers(root: Path, import_path: Sequence[str]) -> None:
     for name in ("registry", "python", "pip"):
         Path(shutil.copy(FILES / name, root / "bin")).chmod(0o755)
     shutil.copy(FILES / "start.py", root / "libexec")
-    (root / "python").symlink_to("libexec/python")
-    (root / "python._pth").write_text("\n".join([*import_path, "import site", ""]))
+    (root / "pyvenv.cfg").write_text("include-system-site-packages = false\n")
+    (isolated := root / "isolated").mkdir()
+    (isolated / "python").symlink_to("../libexec/python")
+    (isolated / "lib").symlink_to("../lib")  # `sysconfig` expects the library beside `python._pth`
+    paths = [os.path.join(os.pardir, each) for each in import_path]
+    # `site` adds site-packages and reads its .pth files, which a plugin's libraries may need.
+    (isolated / "python._pth").write_text("\n".join([*paths, "import site", ""]))
 
 
 def _compile(root: Path) -> None:
