@@ -9,8 +9,9 @@ def main() -> int:
 
     During the imports, Ctrl-C exits without a traceback, and an agent's signals are deferred.
     """
+    is_agent = sys.argv[1:2] == ["agent"] and sys.platform != "win32"
     try:
-        if sys.argv[1:2] == ["agent"] and sys.platform != "win32":
+        if is_agent:
             import signal
 
             # Block these signals until `registry.agent.process.signals` has installed its handlers.
@@ -35,6 +36,12 @@ def main() -> int:
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130
+    if is_agent:
+        from registry.agent.process.ending import run_and_end
+        from registry.agent.process.signals import reset_signals_in_forks
+
+        reset_signals_in_forks()
+        return run_and_end(run)
     return run()
 
 

@@ -2,18 +2,16 @@
 
 A restart should disturb clients only for a moment, and most of the start is spent on importing
 modules. So the agent first reads its configuration and opens the HTTP sockets. From then on clients
-wait for an answer instead of being refused (`registry.agent.process.listening`). After a successful
-run, the process skips the clean-up of the interpreter.
+wait for an answer instead of being refused (`registry.agent.process.listening`).
 """
 
 from __future__ import annotations
 
-import atexit
 import json
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
@@ -24,8 +22,9 @@ from registry import builtins
 from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import lock_data_directory
 from registry.agent.process import crash_report
+from registry.agent.process.forks import withheld_from_forks
 from registry.agent.process.listening import PortUse, early_sockets, validate_new_ports
-from registry.agent.process.signals import EarlySignals, ignore_reloads
+from registry.agent.process.signals import EarlySignals
 from registry.agent.process.startup import (
     BROKEN_PLUGIN,
     TRIAL_REPORT,
@@ -35,7 +34,6 @@ from registry.agent.process.startup import (
 )
 from registry.agent.storage_engine import has_rocksdb
 from registry.config.data_dir import awaits_move
-from registry.config.edits import wait_for_watching_threads
 from registry.errors import ConfigError, OtherFormat
 
 #: A server imports these after it has read its configuration.
@@ -52,10 +50,7 @@ def run(arguments: Sequence[str]) -> int:
 
     Raises `RegistryError`, or `registry.values.text.goflags.HelpWanted`.
     """
-    status_of_run: list[int] = []
     with EarlySignals() as signals:
-        # `atexit` handlers run in reverse order, so this handler runs last.
-        atexit.register(_end_quickly, status_of_run)
         if sys.__stderr__ is not None:
             crash_report.send_to(sys.__stderr__.fileno())
         startup = read_startup(arguments, builtins.load())._replace(arguments=arguments)
@@ -67,6 +62,7 @@ def run(arguments: Sequence[str]) -> int:
                 _move_server(startup)
         has_store = config.server and config.data_dir and not config.dev_mode
         with (
+            withheld_from_forks(config),
             early_sockets(config) as sockets,
             lock_data_directory(Path(config.data_dir)) if has_store else nullcontext(),
         ):
@@ -75,9 +71,7 @@ def run(arguments: Sequence[str]) -> int:
             from registry.http.front_ends import front_ends
 
             builtins.register_state()
-            status = run_agent(startup, front_ends(sockets), signals)
-        status_of_run.append(status)
-        return status
+            return run_agent(startup, front_ends(sockets), signals)
 
 
 def try_start() -> NoReturn:
@@ -124,18 +118,3 @@ def _move_server(startup: AgentStartup) -> None:
     logs.configure(startup.loaded.config, logs.LogTap(), reports_crashes=True)
     builtins.register_state()
     consul_import(startup.plugins).move_server(startup.loaded, startup.plugins)
-
-
-def _end_quickly(status_of_run: list[int]) -> None:
-    """End the process without the interpreter's clean-up, which takes a tenth of a second or more.
-
-    Called after all threads and all other `atexit` functions have ended. After a failure
-    `status_of_run` is empty, and the process ends as usual.
-    """
-    if status_of_run:
-        for stream in (sys.stdout, sys.stderr):
-            with suppress(OSError):
-                stream.flush()
-        os._exit(status_of_run[0])
-    ignore_reloads()
-    wait_for_watching_threads()

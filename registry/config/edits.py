@@ -31,8 +31,6 @@ DEBOUNCE_MS = 200
 #: If changes do not stop, a comparison reports them after this many steps.
 _SETTLING_STEPS_MAX = 4
 
-_THREAD_NAME = "configuration-files"
-
 
 async def edits(
     paths: Sequence[str], suffixes: Callable[[], Collection[str]], any_suffix: Sequence[str] = ()
@@ -52,7 +50,7 @@ async def edits(
 
     known = versions()
     notifications = _Notifications(to_watch, suffixes)
-    threading.Thread(target=notifications.run, name=_THREAD_NAME, daemon=True).start()
+    threading.Thread(target=notifications.run, name="configuration-files", daemon=True).start()
     try:
         while True:
             notified = await notifications.take(COMPARE_S)
@@ -190,10 +188,3 @@ class _Notifications:
     def _report(self, paths: set[Path]) -> None:
         with suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self._add, paths)
-
-
-def wait_for_watching_threads() -> None:
-    """Join the threads of finished `edits` calls, which could crash the interpreter at exit."""
-    for thread in threading.enumerate():
-        if thread.name == _THREAD_NAME:
-            thread.join(1.0)

@@ -69,6 +69,8 @@ def run_agent(startup: AgentStartup, front_ends: FrontEnds, signals: EarlySignal
         raise RegistryError(text) from node.failure
     finally:
         remove_pid_file(loaded.config.pid_file)
+    # The wait for the plugins' threads must not use up the limit for closing.
+    watchdog.exit_after(CLOSING_S, _HANGS)
     return 0
 
 

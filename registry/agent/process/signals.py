@@ -4,6 +4,7 @@
     imports and configuration        `EarlySignals`: a stop exits at once, others wait
     from the opening of the store    `EarlySignals`: all wait
     while the event loop runs        `handle_signals`
+    in a forked child                `reset_signals_in_forks`: Python's defaults
 
 This module imports little, because it is needed first.
 """
@@ -52,11 +53,34 @@ class EarlySignals:
                 signal.signal(number, handler)
 
 
-def ignore_reloads() -> None:
-    """Ignore signals such as SIGHUP, which would kill the process while Python shuts down."""
-    for number in HANDLED:
-        if number not in STOPPING:
-            signal.signal(number, signal.SIG_IGN)
+def reset_signals_in_forks() -> None:
+    """Give each later fork of this process Python's default handling of signals. Call it once.
+
+    A fork inherits our handlers and the wake-up socket. So it would ignore SIGTERM, and the agent
+    would take that signal for its own. A signal may arrive before the child has run its first line,
+    so the forking thread blocks the signals until the reset is done.
+    """
+    agent = os.getpid()
+    forking = threading.local()
+
+    def block() -> None:
+        forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED)
+        forking.is_agent = os.getpid() == agent
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+    def reset() -> None:
+        if forking.is_agent:  # a child's own forks keep what that child has chosen
+            signal.set_wakeup_fd(-1)
+            for number in HANDLED:
+                if getattr(signal.getsignal(number), "__module__", "") == __name__:
+                    is_interrupt = number == signal.SIGINT
+                    default = signal.default_int_handler if is_interrupt else signal.SIG_DFL
+                    signal.signal(number, default)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
 
 
 def handle_signals(

@@ -3,17 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
 from registry.testing.command_line import RunCommand
-
-
-@pytest.fixture(autouse=True)
-def _process_left_as_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent would take over the exit of pytest's process."""
-    monkeypatch.setattr("registry.app.agent.atexit", Mock())
 
 
 def refusal(cli: RunCommand, *arguments: str) -> str:
