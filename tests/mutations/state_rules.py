@@ -137,7 +137,7 @@ STATE_RULES = {
     ),
     "reaping": Rule(
         "the leader never removes tombstones",
-        [(Housekeeping.reap, "due_ms <= now_ms()", "False")],
+        [(Housekeeping.purge, "due_ms <= now_ms()", "False")],
         _LEADER + "test_a_leader_removes_expired_tombstones",
     ),
     "forward-once": Rule(

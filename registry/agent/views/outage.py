@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from registry.agent.acl.resolver import KEPT_MAX, TokenResolver
+from registry.agent.acl.resolver import CACHED_MAX, TokenResolver
 from registry.agent.acl.revalidation import Revalidation
 from registry.agent.client_backend import ClientBackend
 from registry.agent.local.state import LocalState
@@ -87,7 +87,7 @@ class OutageViews(RemoteViews):
             self._stored = await in_background(partial(self._file.read, self._owner()))
             self.position = self._stored.position
             self._tokens_in_file = {*self._stored.views, *self._stored.grants}
-            for digest in list(self._stored.grants)[PROOFS_MAX - KEPT_MAX :]:
+            for digest in list(self._stored.grants)[PROOFS_MAX - CACHED_MAX :]:
                 self._forget_digest(digest)
             if self._tokens_in_file:
                 self._needs_subscription.set()
