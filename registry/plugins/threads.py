@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -19,7 +20,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from registry.errors import Overloaded
-from registry.plugins.workers import Call, WorkerPool
+from registry.plugins.workers import Call, WorkerPool, exit_if_forked
 
 #: Most worker threads per plugin, in all of its pools.
 THREADS_MAX = 1024
@@ -182,6 +183,7 @@ class PluginThreads:
             self.outstanding += calls
 
     def _serve(self, started: Future[asyncio.AbstractEventLoop]) -> None:
+        pid = os.getpid()
         with asyncio.Runner() as runner:
             loop = runner.get_loop()
             loop.set_default_executor(_PoolOfCall(self.pool_of()))
@@ -189,8 +191,10 @@ class PluginThreads:
             # Only `begin_close` ends the loop. The plugin could stop it too, with `loop.stop()` or
             # with `sys.exit()` in one of its tasks, which then has that exception as its result.
             while self._loop_thread is threading.current_thread():
-                with suppress(SystemExit, KeyboardInterrupt):
+                try:
                     loop.run_forever()
+                except (SystemExit, KeyboardInterrupt) as error:
+                    exit_if_forked(pid, error)
             if cleanups := [asyncio.wrap_future(each, loop=loop) for each in list(self._cleanups)]:
                 runner.run(asyncio.wait(cleanups, timeout=CLOSE_LIMIT_S / 2))
 

@@ -7,6 +7,7 @@ own kind. The threads are daemons, because a hanging plugin must not keep the pr
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -37,12 +38,21 @@ class Call(Future[Any]):
         """Unless the call is cancelled, run a function, and keep its result or what it raises."""
         if not self.set_running_or_notify_cancel():
             return
+        pid = os.getpid()
         try:
             result = function()
         except BaseException as error:
+            exit_if_forked(pid, error)
             self.set_exception(error)
         else:
             self.set_result(result)
+
+
+def exit_if_forked(pid: int, error: BaseException) -> None:
+    """End a child that a plugin has forked from process `pid`, so that `sys.exit` works there."""
+    if os.getpid() != pid:
+        code = error.code or 0 if isinstance(error, SystemExit) else 1
+        os._exit(code if isinstance(code, int) else 1)
 
 
 class WorkerPool:

@@ -21,7 +21,7 @@ METHODS = ("fork", "forkserver", "spawn")
 
 #: A check that runs the test's code once, and keeps what that code returns as its output.
 PLUGIN = """
-import asyncio, atexit, multiprocessing, os, signal, socket, subprocess, threading, time
+import asyncio, atexit, multiprocessing, os, signal, socket, subprocess, sys, threading, time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from registry.hooks import CheckResult, CheckType, hookimpl
@@ -127,6 +127,14 @@ with multiprocessing.get_context({!r}).Pool(2) as pool:
     pool.apply_async(time.sleep, (600,))
     return pool.apply(abs, (-1,))
 """
+EXIT_IN_FORK = """
+def status():
+    if not (pid := os.fork()):
+        sys.exit(7)
+    note(pid)
+    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+return status() == await asyncio.to_thread(status) == 7
+"""
 SIGNAL_FORKS = """
 ends = []
 for number in (signal.SIGTERM, signal.SIGUSR2, signal.SIGHUP) * 10:
@@ -143,6 +151,7 @@ ENDED = {
     **{f"terminate, {each}": (TERMINATE.format(each), "{-15}") for each in METHODS},
     **{f"pool, {each}": (POOL.format(each), "1") for each in METHODS},
     "os.fork": (SIGNAL_FORKS, "True"),
+    "sys.exit in a fork": (EXIT_IN_FORK, "True"),
     "subprocess": (SUBPROCESS, "-15"),
 }
 
