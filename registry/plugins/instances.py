@@ -14,8 +14,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-import msgspec
-
 from registry.errors import ConfigError, Overloaded, PluginError, RegistryError
 from registry.hooks import CheckType, WatchHandler
 from registry.plugins.record import PluginRecord
@@ -28,48 +26,34 @@ CREATE_LIMIT_S = 10.0
 #: How long closing waits for the object's last call. Closing may be what ends a call that hangs.
 CLOSE_WAIT_S = 5.0
 
+#: With this error, `create` refuses a definition. That is no failure of the plugin.
+_REFUSAL = (ValueError,)
+
 
 class StillHangs(RegistryError):
     """The object was not called, because an earlier call has timed out and has not ended."""
 
 
-class Factory(msgspec.Struct, frozen=True):
-    """A plugin's `create` function, whose result must be an object that has `method`."""
-
-    kind: CheckType | WatchHandler
-    method: str
-    record: PluginRecord
-    hook: str
-
-    def try_create(self, given: object, definition: Any) -> Any:
-        """Convert the settings and call `create`. Returns an error instead of raising it.
-
-        Otherwise one client's invalid definitions would count as failures of the plugin.
-        """
-        try:
-            settings = convert_settings(given, self.kind.settings, self.kind.key)
-        except ConfigError as error:
-            return ValueError(str(error))
-        except Exception as error:  # from the plugin's `__post_init__`
-            return error
-        try:
-            made = self.kind.create(settings, definition)
-        except Exception as error:
-            return error
-        if not callable(getattr(made, self.method, None)):
-            return TypeError(f"returned {type(made).__name__}, which has no method {self.method}")
-        return made
-
-
 class Instance:
-    """One object of a plugin, with its own worker threads."""
+    """One object of a plugin, with its own worker threads.
 
-    def __init__(self, factory: Factory, given: object, definition: Any) -> None:
-        self._factory = factory
-        self._arguments = given, definition
-        self.record = factory.record
-        self.hook = factory.hook
-        self.pool = factory.record.threads.new_pool()
+    `given` is the value of the kind's key in `definition`, as it was written.
+    """
+
+    def __init__(
+        self,
+        kind: CheckType | WatchHandler,
+        record: PluginRecord,
+        hook: str,
+        given: object,
+        definition: Any,
+    ) -> None:
+        self._kind = kind
+        self.record = record
+        self.hook = hook
+        self._given = given
+        self._definition = definition
+        self.pool = record.threads.new_pool()
         self._lock = threading.Lock()
         self._made: Any = None
         self._is_closed = False
@@ -81,19 +65,24 @@ class Instance:
         longer than `CREATE_LIMIT_S`.
         """
         try:
-            made = self.record.call_now(self.hook, self._validate, limit_s=CREATE_LIMIT_S)
+            return self.record.call_now(
+                self.hook, self._validate, limit_s=CREATE_LIMIT_S, allowed_errors=_REFUSAL
+            )
         except PluginError as error:
             raise ValueError(str(error)) from error
-        return self._checked(made)
 
     async def validate(self) -> Any:
         """Like `validate_now`, without blocking the agent's event loop."""
-        call = partial(self.record.call_isolated, name=self._factory.kind.key)
+        call = partial(
+            self.record.call_isolated,
+            name=self._kind.key,
+            limit_s=CREATE_LIMIT_S,
+            allowed_errors=_REFUSAL,
+        )
         try:
-            made = await call(self.hook, self._validate, limit_s=CREATE_LIMIT_S)
+            return await call(self.hook, self._validate)
         except PluginError as error:
             raise ValueError(str(error)) from error
-        return self._checked(made)
 
     async def get(self) -> Any:
         """Return the object for its next call. Raises `StillHangs` or another `RegistryError`."""
@@ -102,7 +91,7 @@ class Instance:
         if self._made is not None:
             return self._made
         try:
-            return self._checked(await self.call(self._create, limit_s=CREATE_LIMIT_S))
+            return await self.call(self._create, limit_s=CREATE_LIMIT_S, allowed_errors=_REFUSAL)
         except ValueError as error:
             raise RegistryError(str(error)) from error
 
@@ -115,30 +104,36 @@ class Instance:
         with self._lock:
             made, self._made, self._is_closed = self._made, None, True
         self._close_soon(made)
-        return Instance(self._factory, *self._arguments)
+        return Instance(self._kind, self.record, self.hook, self._given, self._definition)
+
+    def _new_object(self) -> Any:
+        """Convert the settings and call the plugin's `create`. Runs in a worker thread."""
+        kind = self._kind
+        try:
+            settings = convert_settings(self._given, kind.settings, kind.key)
+        except ConfigError as error:
+            raise ValueError(str(error)) from error
+        made = kind.create(settings, self._definition)
+        method = "run" if isinstance(kind, CheckType) else "__call__"
+        if not callable(getattr(made, method, None)):
+            raise TypeError(f"returned {type(made).__name__}, which has no method {method}")
+        return made
 
     def _validate(self) -> Any:
-        made = self._factory.try_create(*self._arguments)
+        made = self._new_object()
         if hasattr(made, "close"):
             self._close_soon(made)
-        elif not isinstance(made, Exception):
+        else:
             self._made = made
         return made
 
     def _create(self) -> Any:
-        made = self._factory.try_create(*self._arguments)
+        made = self._new_object()
         with self._lock:
             if self._is_closed:
                 self._close_soon(made)
-            elif not isinstance(made, Exception):
+            else:
                 self._made = made
-        return made
-
-    def _checked(self, made: Any) -> Any:
-        if isinstance(made, ValueError):
-            raise made
-        if isinstance(made, Exception):
-            raise ValueError(str(self.record.failed(self.hook, made))) from made
         return made
 
     def _close_soon(self, made: Any) -> None:

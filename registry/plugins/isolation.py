@@ -53,7 +53,7 @@ from registry.plugins.applications import isolate_route
 from registry.plugins.calls import isolate_call_handler
 from registry.plugins.fields import struct_error
 from registry.plugins.front_ends import isolate_front_end
-from registry.plugins.instances import Factory, Instance, StillHangs
+from registry.plugins.instances import Instance, StillHangs
 from registry.plugins.join_providers import isolate_provider
 from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
@@ -158,17 +158,15 @@ class IsolatedCheckType(CheckType[Any], frozen=True, kw_only=True):
 
 
 def isolate_check_type(kind: CheckType, record: PluginRecord, hook: str) -> IsolatedCheckType:
-    factory = Factory(kind, "run", record, hook)
-
     def isolated(instance: Instance, runner: Any) -> CheckRunner:
         return (FollowingRunner if hasattr(runner, "follow") else IsolatedRunner)(instance)
 
     def create(given: object, definition: CheckDefinition) -> CheckRunner:
-        instance = Instance(factory, given, definition)
+        instance = Instance(kind, record, hook, given, definition)
         return isolated(instance, instance.validate_now())
 
     async def create_soon(given: object, definition: CheckDefinition) -> CheckRunner:
-        instance = Instance(factory, given, definition)
+        instance = Instance(kind, record, hook, given, definition)
         return isolated(instance, await instance.validate())
 
     return IsolatedCheckType(
@@ -300,10 +298,9 @@ class IsolatedHandler:
 
 def isolate_handler(handler: WatchHandler, record: PluginRecord, hook: str) -> WatchHandler:
     """Wrap a watch handler. The wrapped `create` blocks until the plugin has answered."""
-    factory = Factory(handler, "__call__", record, hook)
 
     def create(given: object, definition: WatchDefinition) -> IsolatedHandler:
-        instance = Instance(factory, given, definition)
+        instance = Instance(handler, record, hook, given, definition)
         instance.validate_now()
         return IsolatedHandler(instance, sees_secrets=definition.reads_configuration)
 

@@ -19,7 +19,7 @@ from support.access.guarded import GuardedThread, guarded_thread
 from support.inputs.enlarged_requests import Field, Place, Request, fields_of
 from support.leaks.canaries import QUERY, Site, fill, new_site, plant
 from support.leaks.cluster import new_key, plugins_with_routes, write_keys
-from support.leaks.operations import ROWS, AccessRow
+from support.leaks.operations import NO_ROW, ROWS, AccessRow
 from support.timing.work import Work, WorkMeter, work_meter
 
 TEMPLATE = {**QUERY, "Template": {"Type": "name_prefix_match"}}
@@ -84,7 +84,7 @@ def requests_of(agent: GuardedThread, site: Site) -> Iterator[tuple[Request, lis
         for method, operation in operations.items():
             own = (Request.of(template, *row) for row in rows if row[0].startswith(method.upper()))
             request = next(filter(None, own), None)
-            assert request, f"support.leaks.operations has no row for {method} {template}"
+            assert request, NO_ROW.format(f"{method.upper()} {template}")
             yield request, fields_of(document, operation, request)
 
 

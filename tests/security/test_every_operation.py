@@ -22,7 +22,7 @@ from registry.testing.process import wait_until
 from support.access.guarded import GuardedThread
 from support.leaks.canaries import Site, fill, new_site, plant
 from support.leaks.cluster import guarded_cluster
-from support.leaks.operations import ROWS, AccessRow
+from support.leaks.operations import NO_ROW, ROWS, AccessRow
 from support.leaks.oracle import NAMED, UNNAMED, OracleRule, parse_needs
 
 #: Operations about the request's own token, which `walk_own_token` sends.
@@ -33,7 +33,7 @@ LOGIN, SELF, LOGOUT = "POST /v1/acl/login", "GET /v1/acl/token/self", "POST /v1/
 @patch.object(pool_settings, "SerfConfig", partial(SerfConfig, leave_propagate_delay_ms=1))
 def test_each_operation_needs_the_permissions_of_its_row(tmp_path: Path) -> None:
     with guarded_cluster(tmp_path, stabilization="1ms") as (_, follower, _):
-        errors = [f"no row for {each}" for each in operations_without_row(follower)]
+        errors = [NO_ROW.format(each) for each in operations_without_row(follower)]
         random = Random(1)
         token_with = cache(lambda text: follower.issue(text).secret)
         site = planted(follower, random)

@@ -9,6 +9,11 @@ from typing import Any, NamedTuple
 
 from support.leaks import canaries
 
+NO_ROW = (
+    "{0} has no row: add an AccessRow to tests/support/leaks/operations.py, with a valid request "
+    'and the permissions that it needs, such as AccessRow("{0}", "operator::read")'
+)
+
 
 class AccessRow(NamedTuple):
     line: str  # "METHOD URL"
