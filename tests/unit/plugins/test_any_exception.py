@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import logging
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
@@ -78,6 +79,12 @@ ANSWERS = {
     "HttpRoute.async_endpoint": ("Corrupt", "NotLeader", "PermissionDenied"),
     "ServerProtocol.serve": ("PermissionDenied", "TimeoutError"),
 }
+
+
+@pytest.fixture(autouse=True)
+def _without_tracebacks(caplog: pytest.LogCaptureFixture) -> None:
+    """pytest-xdist cannot pass on a log that has the surrogate of the `OSError`."""
+    caplog.set_level(logging.CRITICAL, "registry")
 
 
 async def register_check(agent: Guarded, name: str) -> None:

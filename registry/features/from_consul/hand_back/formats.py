@@ -21,7 +21,7 @@ from registry.values.definitions import CheckDefinition
 File = tuple[str, bytes]
 
 #: Field of `CheckDefinition` -> its name in Consul's `ChkType`.
-CHECK_MEMBERS = {
+_CHECK_MEMBERS = {
     "id": "CheckID",
     "name": "Name",
     "notes": "Notes",
@@ -44,14 +44,29 @@ CHECK_MEMBERS = {
     "tls_skip_verify": "TLSSkipVerify",
     "tls_server_name": "TLSServerName",
     "disable_redirects": "DisableRedirects",
-    "expect_status": "ExpectStatus",
-    "expect_text": "ExpectText",
     "output_max_size": "OutputMaxSize",
     "success_before_passing": "SuccessBeforePassing",
     "failures_before_critical": "FailuresBeforeCritical",
     "failures_before_warning": "FailuresBeforeWarning",
     "deregister_critical_service_after_ns": "DeregisterCriticalServiceAfter",
 }
+
+#: The other fields of `CheckDefinition` that Consul gets. Any further field is reported as lost.
+_CHECK_FIELDS = {
+    "service_id",
+    "token",
+    "status",
+    "h2ping_use_tls",
+    "plugin_type",
+    "plugin_settings",
+}
+
+#: The members of Consul's `NodeService` that we have too. Any further one is reported as lost.
+_SERVICE_MEMBERS = {
+    "Kind", "ID", "Service", "Tags", "Address", "TaggedAddresses", "Meta", "Port", "Ports",
+    "SocketPath", "Locality", "Weights", "EnableTagOverride", "Proxy", "Connect", "CreateIndex",
+    "ModifyIndex",
+}  # fmt: skip
 
 #: `plugin_type` -> its field in Consul's `ChkType`. Consul runs `os_service` only on Windows.
 _TYPE_MEMBERS = {"h2ping": "H2PING", "udp": "UDP"}
@@ -124,7 +139,9 @@ def state_file(check: LocalCheck, expires: int) -> File:
 
 def _service(service: LocalService, version: Version, lost: list[str]) -> dict[str, Any]:
     shown = msgspec.json.decode(msgspec.json.encode(service_object(catalog_service(service))))
-    members = _known("Service", shown, version, lost)
+    lost += (name for name in shown if name not in _SERVICE_MEMBERS and shown[name])
+    members = {name: value for name, value in shown.items() if name in _SERVICE_MEMBERS}
+    members = _known("Service", members, version, lost)
     members["Proxy"] = _known("Proxy", members["Proxy"], version, lost)
     # Consul refuses to start if a service has both `Port` and `Ports`, or a tagged address of the
     # wrong IP family.
@@ -147,8 +164,15 @@ def _family(text: str) -> int | None:
 
 def _check_type(check: CheckDefinition, version: Version, lost: list[str]) -> dict[str, Any]:
     members = {
-        member: value for field, member in CHECK_MEMBERS.items() if (value := getattr(check, field))
+        member: value
+        for field, member in _CHECK_MEMBERS.items()
+        if (value := getattr(check, field))
     }
+    others = msgspec.to_builtins(check).keys() - {
+        *_CHECK_MEMBERS,
+        *_CHECK_FIELDS,
+    }  # without defaults
+    lost += (field.title().replace("_", "") for field in sorted(others))
     if kind := check.plugin_type:
         members[_TYPE_MEMBERS[kind]] = check.plugin_settings[kind]
     if kind == "h2ping":

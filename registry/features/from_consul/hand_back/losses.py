@@ -1,4 +1,8 @@
-"""Finds the settings and data that Consul would reject or lose if it replaced this agent."""
+"""Finds the settings and data that Consul would reject or lose if it replaced this agent.
+
+Whatever is not known to be Consul's is reported, so a new feature needs no entry here. Settings
+and the definitions in files are judged by `consul validate`; `watches` and `formats` list the rest.
+"""
 
 from __future__ import annotations
 
@@ -18,17 +22,18 @@ from registry.features.from_consul.hand_back.answers import Finding
 from registry.features.from_consul.hand_back.formats import can_run, lost_members
 from registry.features.from_consul.hand_back.keeper import Records
 from registry.features.from_consul.hand_back.validation import InstalledConsul, is_for_plugins
+from registry.features.from_consul.hand_back.watches import unknown_parts
 from registry.runtime.tasks import wait_despite_cancellation
-from registry.state.backup.consul.versions import Version
+from registry.state.backup.consul.versions import OLDEST, Version
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.text.quote import first_few
 
 #: Maps the topic of a finding to its level, text and remedy. "warning" means that data is lost.
 _TOPICS: dict[str, tuple[Literal["note", "warning", "blocker"], str, str]] = {
-    "watch-handlers": (
+    "watches": (
         "blocker",
-        "Consul does not start with these handlers of watches",
-        "Remove the watches, or give them a script or an HTTP handler.",
+        "Consul does not start with these parts of watches",
+        "Remove them. Consul's handlers are scripts and HTTP.",
     ),
     "config-files": (
         "warning",
@@ -110,7 +115,7 @@ def _losses(
     kept = records.kept(agent.config.data_dir)
     kept_ids = {each.definition.id for each in kept.services}
     found = [
-        *_of_configuration(agent.process.flags, loaded, sources),
+        *_of_configuration(agent.process.flags, sources, version),
         *_of_checks(kept, loaded, version),
         *_of_fields(kept, version),
         *(("agent-tokens", kind) for kind in _lost_tokens(agent, version)),
@@ -129,17 +134,19 @@ def _losses(
 
 
 def _of_configuration(
-    flags: AgentFlags, loaded: LoadedConfig, sources: Sequence[ConfigSource]
+    flags: AgentFlags, sources: Sequence[ConfigSource], version: Version
 ) -> Iterator[tuple[str, str]]:
     """Find the problems in the configuration that `consul validate` does not notice."""
-    for watch in loaded.watches:
-        if watch.plugin_handler:
-            yield "watch-handlers", watch.plugin_handler
     for source in sources:
         path = Path(source.name)
         is_read = path.suffix in (".json", ".hcl") or flags.config_format
-        if path.is_file() and not is_read and not is_for_plugins(source):
-            yield "config-files", source.name
+        if path.is_file() and not is_read:
+            if not is_for_plugins(source):
+                yield "config-files", source.name
+            continue
+        for where, watch in source.decoded.definitions.get("watches", ()):
+            for part in unknown_parts(watch, version):
+                yield "watches", f"{part} in {source.locate(where)}"
 
 
 def _streams(sources: Sequence[ConfigSource], version: Version) -> bool:
@@ -175,11 +182,15 @@ def _of_fields(records: Records, version: Version) -> Iterator[tuple[str, str]]:
 
 def _lost_tokens(agent: AgentFacade, version: Version) -> Iterator[str]:
     stored_since = {
+        "default": OLDEST,
+        "agent": OLDEST,
+        "replication": OLDEST,
         "agent_recovery": (1, 11),
         "config_file_service_registration": (1, 15),
         "dns": (1, 17),
     }
     is_stored = agent.config.acl.enable_token_persistence
     for kind in agent.acl.tokens.replaced_kinds():
-        if kind != "plugins" and (not is_stored or version < stored_since.get(kind, ())):
+        is_known = kind in stored_since and version >= stored_since[kind]
+        if kind != "plugins" and not (is_stored and is_known):  # Consul needs none for plugins
             yield kind

@@ -24,7 +24,7 @@ from registry.features.from_consul.client.formats import read_service_file
 from registry.features.from_consul.hand_back import directory, formats, keeper, raft
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.values.catalog import Locality, ServicePort, Weights
-from registry.values.definitions import CheckDefinition, ServiceDefinition
+from registry.values.definitions import ServiceDefinition
 from support.timing.waiting import until
 
 REGISTER = "/v1/agent/service/register"
@@ -331,19 +331,6 @@ def test_a_service_is_read_as_it_was_written() -> None:
     for service in map(complete_service, (given, named)):
         _, content = formats.service_file(LocalService(service, service, FROM_API), (1, 22))
         assert read_service_file(content, (), pytest.fail).service == service
-
-
-def test_each_field_of_a_check_is_written_or_named() -> None:
-    elsewhere = {
-        "service_id",
-        "token",
-        "status",
-        "h2ping_use_tls",
-        "plugin_type",
-        "plugin_settings",
-    }
-    known = {*formats.CHECK_MEMBERS, *elsewhere}
-    assert set(CheckDefinition.__struct_fields__) <= known
 
 
 def test_the_checksum_has_the_published_check_value() -> None:
