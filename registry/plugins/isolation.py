@@ -130,11 +130,19 @@ def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> Lo
     )
 
 
+def _as_dict(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call the plugin, and copy a mapping at once, because reading it may run the plugin's code."""
+    result = function(*arguments)
+    return dict(result) if isinstance(result, Mapping) else result
+
+
 def isolate_source(source: DefinitionSource, record: PluginRecord, hook: str) -> DefinitionSource:
+    read = partial(_as_dict, source.load)
+
     def load(path: Path, text: str) -> Mapping[str, Any]:
         try:
             value: object = record.call_now(
-                hook, source.load, path, text, limit_s=READ_LIMIT_S, allowed_errors=(ConfigError,)
+                hook, read, path, text, limit_s=READ_LIMIT_S, allowed_errors=(ConfigError,)
             )
         except PluginError as error:
             raise ConfigError(str(error), file=str(path)) from error
@@ -407,8 +415,8 @@ class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
         self.record.failed(self.hook, error)
 
     def _checked(self, changed: object) -> dict[str, Any] | None:
-        if isinstance(changed, Mapping):
-            return dict(changed)
+        if isinstance(changed, dict):
+            return changed
         self.record.failed(self.hook, f"returned {type(changed).__name__}, expected a mapping")
         return None
 
@@ -416,7 +424,8 @@ class IsolatedTransform(ServiceTransform, frozen=True, kw_only=True):
 def isolate_transform(
     given: ServiceTransform, record: PluginRecord, hook: str
 ) -> IsolatedTransform:
-    return IsolatedTransform(name=given.name, transform=given.transform, record=record, hook=hook)
+    transform = partial(_as_dict, given.transform)
+    return IsolatedTransform(name=given.name, transform=transform, record=record, hook=hook)
 
 
 class IsolatedPanel(UiPanel, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict
 from registry.plugins.fields import struct_error
-from registry.plugins.record import ISOLATED_CALLS_MAX, PluginRecord
+from registry.plugins.record import RESERVED_CALLS, PluginRecord
 
 #: Time limit for one verdict.
 JUDGE_LIMIT_S = 30.0
@@ -21,7 +21,7 @@ def isolate_judge(given: RolloutJudge, record: PluginRecord, hook: str) -> Rollo
 
     It has no circuit breaker, so that one application's wrong setting cannot stall other rollouts.
     """
-    slots = asyncio.Semaphore(ISOLATED_CALLS_MAX)
+    slots = asyncio.Semaphore(RESERVED_CALLS // 2)
 
     async def judge(step: RolloutStep) -> StepVerdict | None:
         context = await record.context_for_request()

@@ -6,9 +6,10 @@ import asyncio
 import inspect
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable
 from concurrent.futures import wait
-from contextlib import contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from types import FrameType, TracebackType
@@ -20,7 +21,7 @@ from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.errors import Overloaded, PluginError, RegistryError, Unavailable
 from registry.hooks import PluginContext
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
-from registry.plugins.workers import Call, WorkerPool
+from registry.plugins.workers import WORKERS_MAX, Call, WorkerPool
 from registry.redaction import redact_urls
 from registry.runtime.exceptions import exception_text, message_of, result_of, with_message
 from registry.runtime.shares import Budget, current_caller
@@ -43,10 +44,8 @@ TIMEOUTS_MAX = 2
 #: How long the pause lasts. It is short, because a paused validator refuses writes.
 PAUSE_S = 5.0
 
-#: How many `call_isolated` calls of one plugin run at once; further calls wait for a slot. Without
-#: this limit, many writers at once would exceed the limit of the plugin's threads, and a working
-#: validator would fail.
-ISOLATED_CALLS_MAX = OUTSTANDING_MAX // 8
+#: How many of a plugin's open calls are kept free of clients' requests, for its other hooks.
+RESERVED_CALLS = OUTSTANDING_MAX // 4
 
 #: How many requests the routes of one plugin serve at once. The limit is shared fairly among
 #: clients.
@@ -148,7 +147,10 @@ class PluginRecord:
     #: when the start has finished.
     _last_context: PluginContext | None = None
     _start_ended: asyncio.Event = field(default_factory=asyncio.Event)
-    _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ISOLATED_CALLS_MAX))
+    #: Like `breakers`. A function has one slot for each of its worker threads.
+    _slots: defaultdict[tuple[str, str], asyncio.Semaphore] = field(
+        default_factory=lambda: defaultdict(partial(asyncio.Semaphore, WORKERS_MAX))
+    )
     _requests: Budget = field(default_factory=lambda: Budget(REQUESTS_MAX, "requests to a plugin"))
     _waiting: Budget = field(default_factory=lambda: Budget(POLLS_MAX, "waiting requests"))
 
@@ -222,16 +224,18 @@ class PluginRecord:
         task.last_error = self.failed(hook, error).reason
         self._count("plugin.task_restarts", hook)
 
-    @contextmanager
-    def _counted(self, hook: str) -> Iterator[None]:
-        """Count and time one call."""
+    def _counted(self, hook: str) -> ExitStack[None]:
+        """Count and time one call. Not a `contextmanager`, which fails on immutable exceptions."""
         self.calls += 1
         self._count("plugin.calls", hook)
         begin = time.perf_counter()
-        try:
-            yield
-        finally:
+
+        def end() -> None:
             self.seconds += time.perf_counter() - begin
+
+        stack: ExitStack[None] = ExitStack()
+        stack.callback(end)
+        return stack
 
     def _result(
         self,
@@ -335,7 +339,7 @@ class PluginRecord:
             return await self._waiting.run(current_caller.get(), 1, call)
         # Cancelled requests may still be running. Refuse new requests early enough to leave room
         # for the plugin's other hooks.
-        if self.threads.outstanding >= OUTSTANDING_MAX - 2 * ISOLATED_CALLS_MAX:
+        if self.threads.outstanding >= OUTSTANDING_MAX - RESERVED_CALLS:
             raise Overloaded(f"plugin {self.name} is busy; retry later")
         return await self._requests.run(current_caller.get(), 1, call)
 
@@ -356,15 +360,15 @@ class PluginRecord:
         and at once while the breaker is open. Raises `PluginError` if `result_error` returns a text
         for the result.
 
-        `limit_s` starts when the call gets a slot. The wait for a slot is short, because calls that
-        hang open the breaker.
+        `limit_s` starts when the call gets a slot, so a burst of calls cannot pause a function that
+        works. Nobody waits long behind calls that hang, because those open the breaker.
         """
         breaker = self.breaker(hook, name)
         pool = self.threads.pool_of(f"{hook} {name}")
         call = partial(
             self.call, hook, limit_s=None, allowed_errors=allowed_errors, redact=redact, pool=pool
         )
-        async with self._slots:
+        async with self._slots[hook, name]:
             if not breaker.admit(time.monotonic(), limit_s):
                 raise NoAnswer(self.name, hook, "it keeps timing out and is paused for a while")
             try:

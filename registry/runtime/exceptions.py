@@ -26,6 +26,9 @@ _UNPRINTABLE = "(its message cannot be shown)"
 def result_of(future: asyncio.Future[T] | concurrent.futures.Future[T]) -> T:
     """Return the result of a finished future, or raise its error as an ordinary `Exception`."""
     try:
+        # `result` alone would return None for an exception that is false, as one of length 0 is.
+        if (raised := future.exception()) is not None:
+            raise raised
         return future.result()
     except BaseException as error:
         message = message_of(error)

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import dataclasses
 import sys
+from collections import UserDict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -35,6 +37,16 @@ class Unprintable(Exception):
         raise SystemExit
 
 
+class Empty(Exception):
+    def __len__(self) -> int:
+        return 0
+
+
+@dataclasses.dataclass(frozen=True)
+class Immutable(Exception):
+    code: int = 1
+
+
 def panic_in_rust() -> Any:
     rocksdict.Options().set_wal_dir("a\0b")
 
@@ -54,6 +66,8 @@ ERRORS: dict[str, Callable[[], BaseException]] = {
     "CancelledError of a thread pool": concurrent.futures.CancelledError,
     "BaseExceptionGroup": partial(BaseExceptionGroup, "several", [SystemExit(), KeyError()]),
     "Unprintable": Unprintable,
+    "Empty": Empty,
+    "Immutable": Immutable,
     # The agent's own errors, at which it would stop, forward a request, or blame a client.
     "Corrupt": partial(Corrupt, "a"),
     "NotLeader": partial(NotLeader, "a"),
@@ -261,6 +275,31 @@ async def test_an_exception_in_the_body_of_a_relayed_request_fails_that_request(
         await until(lambda: len(statuses) == len(ERRORS), "all responses")
         assert min(statuses) >= 400
         assert (await agent.http.get("/v1/kv/a")).status_code == 404
+
+
+async def test_a_mapping_that_computes_its_values_is_read_within_the_call() -> None:
+    class Lazy(UserDict[str, Any]):
+        def __getitem__(self, key: str) -> Any:
+            panic_in_rust()
+
+    def lazy(*arguments: Any) -> Any:
+        return Lazy(Name="other")
+
+    class Mine:
+        @hooks.hookimpl
+        def registry_service_transforms(self) -> list[hooks.ServiceTransform]:
+            return [hooks.ServiceTransform(name="lazy", transform=lazy)]
+
+        @hooks.hookimpl
+        def registry_definition_sources(self) -> list[hooks.DefinitionSource]:
+            return [hooks.DefinitionSource(suffix=".lazy", load=lazy)]
+
+    async with guarded_agent({"mine": Mine()}, auto_reload_config=False) as agent:
+        await agent.ok("PUT agent/service/register", body={"Name": "web"})
+        await load(agent, "a", "a", "lazy")
+        assert list(await agent.ok("GET agent/services")) == ["web"]
+        errors = agent.agent.report("mine")["Errors"]
+        assert ["PanicException" in each for each in errors] == [True, True]
 
 
 @pytest.mark.parametrize("code", ["raise BaseException", "next(iter([]))", "raise SystemExit"])

@@ -14,7 +14,6 @@ import pytest
 from registry.errors import Overloaded, PluginError
 from registry.plugins.record import (
     ERRORS_MAX,
-    ISOLATED_CALLS_MAX,
     PAUSE_S,
     REQUESTS_MAX,
     TIMEOUTS_MAX,
@@ -210,8 +209,25 @@ async def test_many_calls_at_once_wait_for_their_turn(record: PluginRecord) -> N
             for number in range(count)
         ]
     assert [call.result() for call in calls] == list(range(count))
-    assert 0 < most <= ISOLATED_CALLS_MAX
+    assert 0 < most <= WORKERS_MAX
     assert record.errors == []
+
+
+async def test_a_burst_waits_outside_the_time_limit_and_delays_no_other_function(
+    record: PluginRecord,
+) -> None:
+    go_on = threading.Event()
+    slow = partial(record.call_isolated, HOOK, go_on.wait, name="slow")
+    async with asyncio.TaskGroup() as group:
+        try:
+            burst = [group.create_task(slow(limit_s=600)) for _ in range(OUTSTANDING_MAX)]
+            other = group.create_task(record.call_isolated(HOOK, int, name="other", limit_s=600))
+            await asyncio.wait((other,), timeout=20)
+            assert other.done()
+            assert record.calls == WORKERS_MAX + 1, "no time limit runs for a call without a thread"
+        finally:
+            go_on.set()
+    assert all(call.result() for call in burst)
 
 
 async def test_one_client_cannot_take_all_calls_of_a_plugin(record: PluginRecord) -> None:
