@@ -208,7 +208,7 @@ class Plugins:
         return [
             f"the plugin {name} has version {record.version}, but the agent has {__version__}"
             for name, record in self._records.items()
-            if name in self._ours and record.version != __version__
+            if name in self._ours and record.version not in ("", __version__)
         ]
 
     def load_errors(self) -> dict[str, ConfigError]:
