@@ -175,7 +175,7 @@ async def paused_validators(caller: Caller) -> list[Finding]:
             text=f"On {caller.agent.node_name}, the validator {quote(each.name)} of the plugin "
             f"{each.plugin} keeps timing out and is paused, so writes under {quote(each.prefix)} "
             f"are {'refused with 503' if each.on_failure == 'refuse' else 'accepted unchecked'}.",
-            remedy="Repair what the validator waits for. A write tries it again every few seconds.",
+            remedy="Repair what the validator waits for. If it hangs for good, restart the leader.",
         )
         for each in caller.agent.plugins.kv_validators()
         if each.breaker.was_open_since(since)
