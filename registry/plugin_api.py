@@ -416,6 +416,7 @@ class StoppedApplication(msgspec.Struct, frozen=True):
     name: str
     kind: Literal["broken", "invalid", "withdrawn", "empty"]  # "withdrawn" waits for `resume`
     reason: str  # for "broken", it has the path of the file and the line
+    failed_release: int = 0  # the release that had the same files, if it went back by itself
 
 
 class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -429,6 +430,8 @@ class ReleaseResult(msgspec.Struct, frozen=True, kw_only=True):
     changed_files: Sequence[str]
     warnings: Sequence[str]
     head: int = 0  # the release that has exactly this directory, new or earlier; 0 if none has
+    hidden_values: Sequence[str] = ()  # "NAME in APP" for each change that an override hides
+    rollout_warnings: Sequence[str] = ()  # those of `warnings` that are about `applications`
 
 
 class BranchHead(msgspec.Struct, frozen=True, kw_only=True):

@@ -114,7 +114,7 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.commit and (entry.action == "applied" or not details.undoes):
         text += _commit_text(details)
     # The reason of a release that waits for approval tells only how it would be served.
-    is_plain = event == "waiting" or entry.reason in ("", f"it {words}")
+    is_plain = event == "waiting" or not entry.reason
     if entry.action == "applied":  # its reason describes the rollback, not the release `number`
         words, is_plain = f"{words} by {entry.author or 'an unknown author'}", True
     text += f" {words}" if is_plain else f" {words}: {entry.reason}"

@@ -208,7 +208,7 @@ def rollback(call: Invocation) -> int:
     app = application_argument(call, advice)
     number = call["to"] and release_number(call["to"])
     body = {"Rollback": {"Application": app} | without_unset({"To": number}), "Now": call["now"]}
-    body["Message"] = call["m"] or screen.excerpt(f"Roll back {app}")
+    body["Message"] = call["m"]
     found = decode(_send(call, "plan", body), ReleasePlanObject)
     _review(call, found)
     if not found.changed:

@@ -14,9 +14,9 @@ from collections.abc import Callable, Collection, Iterable
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from registry.api_objects.reasons import status_advice
 from registry.api_objects.releases import ApplicationObject, ReleaseObject, ReleaseStandingObject
 from registry.api_objects.rollouts import RolloutInstanceObject, RolloutObject
-from registry.api_objects.waiting_files import status_advice
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of, state_text
@@ -234,8 +234,7 @@ class Follower:
         by_reason: dict[str, list[str]] = defaultdict(list)
         for each in standings:
             has_reason = state not in ("waiting", "running", "withdrawn", "removed")
-            is_news = has_reason and each.reason != f"it {sentence}"
-            by_reason[each.reason if is_news else ""].append(each.application)
+            by_reason[each.reason if has_reason else ""].append(each.application)
         text = f"Release {self._number} {sentence.replace('{}', names_text(apps))}"
         known = read_applications(self._call, apps)
         if "{}" not in sentence:

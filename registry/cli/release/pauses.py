@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from registry.api_objects.reasons import Reason
 from registry.api_objects.release_plans import ReleasePlanObject
 from registry.api_objects.releases import ApplicationObject
-from registry.api_objects.waiting_files import NOTHING_ROLLED_BACK, pause_text, resume_advice
 from registry.cli.command import Invocation
 from registry.cli.responses import decode
 from registry.errors import RegistryError
@@ -24,6 +24,4 @@ def pause_advice(call: Invocation, app: str) -> str:
     except RegistryError:  # the token may not plan, or the newest files are broken
         return ""
     plan = decode(answer, ReleasePlanObject)
-    if f"{app}: {NOTHING_ROLLED_BACK}" in plan.warnings:
-        return f"{pause_text(app, paused_by)}. {resume_advice(app)}"
-    return "".join(each.reason for each in plan.stopped)
+    return plan.stopped[0].reason if plan.stopped else Reason("paused", paused_by).text(app)

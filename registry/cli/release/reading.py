@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from registry.api_objects.reasons import pause_text
 from registry.api_objects.release_plans import ReleaseComparisonObject
 from registry.api_objects.releases import (
     ApplicationObject,
@@ -17,7 +18,6 @@ from registry.api_objects.releases import (
     RepositoryObject,
 )
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject, RolloutObject
-from registry.api_objects.waiting_files import pause_text, shown_cause
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_text
@@ -256,7 +256,7 @@ def _remarks(app: ApplicationObject) -> list[str]:
     elif app.behind and not app.paused_by:
         remarks.append("newest files not served")
     if app.paused_by:
-        remarks.append(f"files paused by {shown_cause(app.paused_by)}")
+        remarks.append(f"files paused by {app.paused_by}")
     if app.unclaimed:
         remarks.append("no longer in its repository")
     if app.overrides:

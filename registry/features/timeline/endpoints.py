@@ -5,13 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from registry.api_objects import level_3
 from registry.api_objects.base import AuthorObject
+from registry.api_objects.reasons import Cause, Reason
+from registry.api_objects.rollouts import State
 from registry.api_objects.timeline import CheckHistoryObject, TimelineEntryObject, TimelineObject
-from registry.api_objects.waiting_files import shown_action, shown_reason
 from registry.errors import PermissionDenied
 from registry.features.timeline.queries import (
     KEY_KINDS,
@@ -128,14 +130,41 @@ _STATE: Final = Parsed(
 )
 
 
+class Meaning(NamedTuple):
+    """What users see of an entry's stored action and reason."""
+
+    action: str
+    reason: str
+    application: str = ""
+    is_held: bool = False  # whether the entry is about a release whose files wait
+
+
+def meaning_of(entry: Entry) -> Meaning:
+    """Make the sentence for the new state of a release, whose stored action is "STATE:CAUSE"."""
+    if entry.kind not in ("release", "commit"):
+        return Meaning(entry.action, entry.reason)
+    app = entry.key.decode("utf-8", "surrogateescape").removeprefix("config/").rstrip("/")
+    if entry.kind == "commit":
+        return Meaning(entry.action, level_3.checked_advice(entry.reason, app), app)
+    action, has_cause, cause = entry.action.partition(":")
+    if action not in tuple(State):
+        return Meaning(action, entry.reason, app)
+    state = State(action)
+    why = Reason(cast("Cause", cause), entry.reason)
+    if not has_cause:
+        why = level_3.reason_of_entry(state, entry.reason, app, entry.sequence, bool(entry.author))
+    return Meaning(why.shown_state(state).value, why.text(app), app, why.holds_files(state))
+
+
 def _entry_object(entry: Entry) -> TimelineEntryObject:
+    meaning = meaning_of(entry)
     is_folded = entry.count > 1
     return TimelineEntryObject.of(
         entry,
         id=f"{entry.index}-{entry.sequence}",
         time=_time_text(entry.time_ms),
-        action=shown_action(entry.action, entry.reason),
-        reason=shown_reason(entry.reason),
+        action=meaning.action,
+        reason=meaning.reason,
         key=entry.key.decode("utf-8", "replace"),
         prefix=entry.is_prefix,
         author=AuthorObject.of(entry.author) if entry.author else None,

@@ -9,9 +9,8 @@ import msgspec
 
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
-from registry.api_objects.waiting_files import files_wait, shown_action, shown_reason
 from registry.errors import InvalidInput
-from registry.features.timeline.endpoints import KINDS, LIMIT, parse_id
+from registry.features.timeline.endpoints import KINDS, LIMIT, meaning_of, parse_id
 from registry.features.timeline.queries import (
     KEY_KINDS,
     LIMIT_MAX,
@@ -68,26 +67,25 @@ class AgentTimeline(msgspec.Struct, frozen=True):
         if entry.node:
             reaches("node", entry.node)
         is_release = entry.kind == "release"
-        has_application = is_release or entry.kind == "commit"
-        app = key.removeprefix("config/").rstrip("/") if has_application else ""
+        meaning = meaning_of(entry)
         return TimelineEntry(
             id=_id(entry),
             time_ms=entry.time_ms,
             kind=entry.kind,
-            action=shown_action(entry.action, entry.reason),
+            action=meaning.action,
             name=entry.name,
             key=key,
             node=entry.node,
             service=entry.service,
             service_id=entry.service_id,
-            reason=shown_reason(entry.reason, app),
+            reason=meaning.reason,
             output=entry.output,
             previous=entry.previous,
             author=entry.author.description if entry.author else "",
             count=entry.count or 1,
             release=int(entry.name.removeprefix("release ")) if is_release else 0,
-            application=app,
-            is_held=is_release and files_wait(entry.action, entry.reason),
+            application=meaning.application,
+            is_held=meaning.is_held,
         )
 
 

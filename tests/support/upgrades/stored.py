@@ -21,7 +21,8 @@ import msgspec
 
 from registry import __version__
 from registry.agent.local.check_states import boot_id
-from registry.api_objects.reason_texts import reworded
+from registry.api_objects import level_3
+from registry.api_objects.rollouts import State
 from registry.client import Client
 from registry.runtime.private_files import make_private_directory, replace_private_file
 from registry.state.backup.dump import read_dump
@@ -188,7 +189,8 @@ def _like(new: Any, old: Any) -> Any:
         return {key: _like(new[key], old.get(key)) for key in kept}
     if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
         return list(map(_like, new, old))
-    return old if isinstance(old, str) and new == reworded(old) else new
+    is_reworded = isinstance(old, str) and new == level_3.reason_of(State.APPLIED, old, "").text("")
+    return old if is_reworded else new
 
 
 def snapshot_of(client: Client) -> dict[str, str]:

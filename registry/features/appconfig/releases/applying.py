@@ -8,19 +8,21 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects import level_3
+from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.releases.branches import BY_HAND, note_files
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
 from registry.features.appconfig.rollouts import queueing
 from registry.features.appconfig.rollouts.lifecycle import (
-    ROLLED_BACK,
     Continuation,
     announce,
     begin_rollout,
     continue_rollout,
     end_activity,
     end_rollout,
+    replaced_by,
 )
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import (
@@ -43,6 +45,7 @@ from registry.features.appconfig.store.objects import Stored, discard, retain
 from registry.features.appconfig.store.releases import (
     MESSAGE_CHARACTERS_MAX,
     Release,
+    Source,
     get_release,
     last_number,
     note_release,
@@ -59,6 +62,7 @@ from registry.features.appconfig.store.repositories import (
 from registry.features.appconfig.store.rights import validate_any
 from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
 from registry.values.fields.levels import Since
@@ -132,6 +136,7 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
     message: Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Bound(max_length=128)] = ""
     commit_author: Annotated[str, Bound(max_length=256)] = ""
+    secrets: Annotated[tuple[str, str] | None, Since(4)] = None  # see `Source.secrets`
 
     takes_s = 60.0
     is_slow = has_dry_run = True
@@ -186,7 +191,13 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
             claims=prepared.held_claims,
             applications=tuple(each.app for each in prepared.rollouts),
             size_bytes=prepared.size_bytes,
+            source=self._source(tx),
         )
+
+    def _source(self, tx: Transaction) -> Source | None:
+        if state_level(tx) < level_3.FIELDS_LEVEL:
+            return None
+        return Source(plugin=tx.origin.identity[:128] if tx.origin else "", secrets=self.secrets)
 
 
 def _has_moved(reader: Reader, prepared: Prepared) -> bool:
@@ -206,11 +217,13 @@ def _has_moved(reader: Reader, prepared: Prepared) -> bool:
 
 def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
     is_rollback = prepared.is_rollback
-    reason = (message or ROLLED_BACK) if is_rollback else "the change was reverted"
+    reason = Reason(detail="the change was reverted")
+    if is_rollback:
+        reason = Reason("rolled-back", message)
     state = State.ABORTED
     if prepared.is_by_hand:
         state = State.REPLACED
-        reason = f"it gave way to {BY_HAND}"
+        reason = Reason(detail=f"it gave way to {BY_HAND}")
     for app, edit in prepared.overruled.items():
         queueing.overrule(tx, app, edit, is_rollback=is_rollback)
     for app in prepared.set_aside:
@@ -267,7 +280,7 @@ def _leave_queue(tx: Transaction, rollout: Rollout) -> Rollout:
     )
     if is_overtaken and not rollout.is_queued and rollout.state is not State.ABORTED:
         number = _copy_release(tx, rollout.number, app)
-        reason = f"release {number} has replaced it"
+        reason = replaced_by(number)
         queueing.end_queued(tx, replace(queued, carried_by=number), State.REPLACED, reason)
         return replace(rollout, number=number)
     queueing.dequeue(tx, queued)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
-from registry.features.appconfig.releases.branches import RESUME
 from registry.features.appconfig.releases.newest import directory_of
 from registry.features.appconfig.store.commits import COMMITS, Commit, Stop
 from registry.storage.store import Reader
@@ -27,18 +27,24 @@ def without_repeated_stops(commit: Commit, reader: Reader) -> Commit:
         app for app in commit.repeating if old.files and old.content_of(app) == new.content_of(app)
     }
     stops = [
-        Stop(apps, each.reason)
+        replace(each, applications=apps)
         for each in commit.stops
         if (apps := tuple(app for app in each.applications if app not in unchanged))
     ]
-    advised = {app for each in stops if each.reason.endswith(RESUME) for app in each.applications}
+    advised = {app for each in stops if each.earlier_failure for app in each.applications}
     if advised != set(commit.repeating):
         stops = list(map(_with_own_command, stops))
     return replace(commit, stops=tuple(stops))
 
 
 def _with_own_command(stop: Stop) -> Stop:
-    """Name the applications in the command. Otherwise `apply` would name all in `repeating`."""
-    if not stop.reason.endswith(RESUME):
+    """Name the applications in the command, and clear the failure.
+
+    Otherwise `apply` would name all applications in `repeating`.
+    """
+    if not (failure := stop.earlier_failure):
         return stop
-    return replace(stop, reason=f"{stop.reason[:-1]} {' '.join(stop.applications)}`")
+    reason = (
+        f"{failure}: revert them, or run `registry release resume {' '.join(stop.applications)}`"
+    )
+    return replace(stop, reason=reason, failure=stop.failure if stop.failure is UNSET else None)

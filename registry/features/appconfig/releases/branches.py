@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects import level_3
 from registry.enums import EventAction
 from registry.features.appconfig.store.commits import (
     Commit,
@@ -21,6 +22,7 @@ from registry.features.appconfig.store.rights import ROOT, folder_of
 from registry.state.base import Command, Event, Transaction
 from registry.state.level import state_level
 from registry.storage.store import Reader
+from registry.values.fields.levels import Since
 
 #: Recording a commit needs write on all keys with this prefix. The keys need not exist.
 RECORDER_PREFIX: Final = "_commits/"
@@ -32,10 +34,6 @@ _ENTRIES_MAX: Final = 10
 _REASON_MAX: Final = 256
 
 BY_HAND: Final = "files that were applied by hand, and they stay until the next commit"
-#: Ends the reason why files wait. It names no application, so that equal reasons are grouped.
-RESUME: Final = "`registry release resume`"
-#: Begins the warning that a value of a commit has no effect. `apply` depends on both texts.
-HIDDEN_VALUE: Final = "an override hides the new value of"
 
 
 class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True):
@@ -43,6 +41,8 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
 
     commit: Commit
     followed: tuple[str, ...] = ()  # the plugin's other repositories are forgotten
+    #: The warnings that overrides hide values of the commit. The timeline gets them too.
+    hidden_values: Annotated[tuple[str, ...] | None, Since(4)] = None
 
     level = 2
 
@@ -69,8 +69,11 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
         stops = new.stops
         if state_level(tx) >= PAUSE_LEVEL:
             _note_waiting(tx, new)
-            stops = tuple(each for each in stops if not each.reason.endswith(RESUME))
-            for warning in (each for each in new.warnings if each.startswith(HIDDEN_VALUE)):
+            stops = tuple(each for each in stops if each.earlier_failure is None)
+            hidden = self.hidden_values
+            for warning in (
+                level_3.hidden_value_warnings(new.warnings) if hidden is None else hidden
+            ):
                 _note(tx, new, "overridden", warning, ())
         for stop in stops[:_ENTRIES_MAX]:
             _note(tx, new, "stopped", stop.reason, stop.applications)
@@ -78,7 +81,7 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
 
 def _note_waiting(tx: Transaction, commit: Commit) -> None:
     """Make one entry, with one command, for all applications whose files wait for `resume`."""
-    causes = [it.reason.rpartition(": ")[0] for it in commit.stops if it.reason.endswith(RESUME)]
+    causes = [text for each in commit.stops if (text := each.earlier_failure) is not None]
     if causes:
         remedy = f". To release it, run `registry release resume {' '.join(commit.repeating)}`"
         if len(remedy) > _REASON_MAX * 3 // 4:
@@ -87,17 +90,13 @@ def _note_waiting(tx: Transaction, commit: Commit) -> None:
         _note(tx, commit, "held", reason, commit.repeating)
 
 
-def is_by_plugin(release: Release) -> bool:
-    return release.author is not None and release.author.description.startswith("plugin:")
-
-
 def note_files(tx: Transaction, release: Release) -> None:
     """Tell the timeline if this release of files makes a repository leave its branch's head.
 
     Its number is 0 if the files only end unfinished releases, so that no release is stored.
     """
     last = last_commit(tx, release.repository)
-    if last is None or is_by_plugin(release):
+    if last is None or release.plugin:
         return
     is_set_aside = release.commit != last.id
     if is_set_aside and not last.is_set_aside:

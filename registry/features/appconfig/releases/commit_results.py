@@ -13,13 +13,13 @@ from typing import Annotated
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.api_objects import level_3
 from registry.api_objects.commits import CommitObject, CommitStandingObject, CommitState
-from registry.api_objects.reason_texts import reworded
+from registry.api_objects.reasons import pause_text, status_advice
 from registry.api_objects.rollouts import State
-from registry.api_objects.waiting_files import pause_text, shown_reason, status_advice
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.files.tree import ANY
-from registry.features.appconfig.releases.branches import BY_HAND, RESUME, is_by_plugin
+from registry.features.appconfig.releases.branches import BY_HAND
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.newest import directory_of, newest_files
 from registry.features.appconfig.rollouts import storage
@@ -39,6 +39,7 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import Since
 
@@ -96,7 +97,7 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
             )
             for it in RELEASES.scan(reader)
             if it.tree and it.commit.startswith(self.commit) and not it.commit.endswith("-dirty")
-            if self.repository in ("", it.repository) and not is_by_plugin(it)
+            if self.repository in ("", it.repository) and not it.plugin
             if may_see(it.repository)
         }
         return list(found.values())
@@ -222,9 +223,9 @@ def _kept_back(
         return _overtaken(reader, app, newest.number)
     if current.paused_by:
         reason = reason or f"{pause_text(app, current.paused_by)}. {status_advice(app)}"
-        return CommitStandingObject(app, CommitState.PAUSED, shown_reason(reason, app))
+        return CommitStandingObject(app, CommitState.PAUSED, level_3.checked_advice(reason, app))
     reason = reason or "its files have values of an earlier commit, which was rolled back"
-    return CommitStandingObject(app, CommitState.TAKEN_BACK, shown_reason(reason, app))
+    return CommitStandingObject(app, CommitState.TAKEN_BACK, level_3.checked_advice(reason, app))
 
 
 def _keeps_older_files(reader: Reader, rollout: Rollout, commit: Commit, wanted: Content) -> bool:
@@ -249,7 +250,7 @@ def _served(
     first = next((each for each in published if each.files_number == current.files_number), None)
     # An application that the commit does not change cannot make it untried.
     if first and first.state is State.UNTRIED and first.number >= commit.head:
-        return CommitStandingObject(app, CommitState.UNTRIED, reworded(first.reason), first.number)
+        return CommitStandingObject(app, CommitState.UNTRIED, first.why.text(app), first.number)
     return CommitStandingObject(app, CommitState.SERVED, "", current.number)
 
 
@@ -264,10 +265,10 @@ def _why_not_served(
     last = next((each for each in reversed(own) if each.is_withdrawn), last)
     has_stayed = any(each.state.is_published and not each.is_withdrawn for each in own)
     if last and not has_stayed and last.state is not State.REPLACED:
-        reason = "it was served, and later rolled back" if last.state.is_published else last.reason
-        return CommitStandingObject(
-            app, CommitState.TAKEN_BACK, shown_reason(reason, app), last.number
-        )
+        reason = last.why.text(app)
+        if last.state.is_published:
+            reason = "it was served, and later rolled back"
+        return CommitStandingObject(app, CommitState.TAKEN_BACK, reason, last.number)
     newest = max([current.files_number, *(each.files_number for each in rollouts)])
     if newest > commit.head:
         is_served = current.files_number > commit.head
@@ -276,7 +277,7 @@ def _why_not_served(
         head = get_repository(reader, commit.repository).head
         if head > commit.head:
             return _overtaken(reader, app, head)
-        return CommitStandingObject(app, CommitState.OVERTAKEN, last.reason, last.number)
+        return CommitStandingObject(app, CommitState.OVERTAKEN, last.why.text(app), last.number)
     state = CommitState.TAKEN_BACK if any(it.rollback_of for it in rollouts[-1:]) else None
     reason = "it has older files: `registry release plan` shows why"
     return CommitStandingObject(app, state or CommitState.STOPPED, reason)
@@ -285,7 +286,7 @@ def _why_not_served(
 def _overtaken(reader: Reader, app: str, number: int) -> CommitStandingObject:
     release = get_release(reader, number)
     files = "other files"
-    if release and not is_by_plugin(release) and last_commit(reader, release.repository):
+    if release and not release.plugin and last_commit(reader, release.repository):
         files = BY_HAND
     elif release and release.commit:
         files = f"the files of commit {release.commit[:8]}"
@@ -300,7 +301,8 @@ class ReleaseOrigin(msgspec.Struct, frozen=True):
     undoes: int = 0
     failing: tuple[Instance, ...] = ()
     overrides: tuple[tuple[int, str], ...] = ()
-    source: Annotated[str, Since(3)] = ""  # a plugin, or `RESUME`
+    source: Annotated[str, Since(3)] = ""  # a plugin and its message
+    is_resumed: Annotated[bool, Since(4)] = False
 
 
 class GetReleaseOrigin(
@@ -339,15 +341,17 @@ class GetReleaseOrigin(
         edits = () if rollout.rollback_of else rollout.edits
         overrides = {(each.number, name) for each in edits for _, name in each.targets}
         # Only `resume` sets files that an earlier release has stored.
-        is_resumed = rollout.files_number != self.number and any(
-            each.has_files and each.number == self.number for each in edits
+        is_resumed = (
+            rollout.files_number != self.number
+            and not rollout.is_removal
+            and any(each.has_files and each.number == self.number for each in edits)
         )
+        source = _source_of(own) if own and not is_resumed else ""
+        if is_resumed and state_level(reader) < level_3.FIELDS_LEVEL:
+            source = level_3.RESUME
         return 0, ReleaseOrigin(
-            source=RESUME
-            if is_resumed and not rollout.is_removal
-            else _source_of(own)
-            if own
-            else "",
+            source=source,
+            is_resumed=is_resumed,
             overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",
             commit_author=release.commit_author if release and changes_files else "",
@@ -357,7 +361,6 @@ class GetReleaseOrigin(
 
 
 def _source_of(release: releases.Release) -> str:
-    if release.commit or not (release.author and is_by_plugin(release)):
+    if release.commit or not release.plugin:
         return ""
-    plugin = release.author.description.removeprefix("plugin:").partition(" ")[0]
-    return f"the plugin {plugin} ({release.message})"
+    return f"the plugin {release.plugin.removeprefix('plugin:')} ({release.message})"

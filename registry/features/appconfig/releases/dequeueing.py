@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
+from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
@@ -82,8 +83,9 @@ async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepare
         prepared = await attempt.read(attempt.draft.prepared)
     except (InvalidInput, OverLimit) as error:
         # Any other text may quote a value, so it is not stored.
-        reason = str(error) if isinstance(error, KeptBack) else _INVALID
-        ended = replace(queued, state=State.ABORTED, reason=reason, is_queued=False)
+        reason = error.reason if isinstance(error, KeptBack) else Reason(detail=_INVALID)
+        ended = replace(queued.in_state(State.ABORTED, reason), is_queued=False)
+        ended = storage.storable(snapshot, ended)
         prepared = Prepared(expected={app: draft.current.modify_index}, rollouts=(ended,))
     return replace(prepared, makes_release=False, dequeued=queued.number)
 

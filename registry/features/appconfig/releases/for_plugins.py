@@ -13,19 +13,19 @@ from functools import partial
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
+from registry.api_objects import level_3
+from registry.api_objects.reasons import failure_text
 from registry.api_objects.rollouts import State
-from registry.api_objects.waiting_files import files_wait
 from registry.errors import CommandRefused, InvalidInput
 from registry.features.appconfig.files.content import MANIFEST, validate_name
-from registry.features.appconfig.releases.applying import MOVED, ApplyRelease
+from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.branches import (
-    HIDDEN_VALUE,
     RECORDER_PREFIX,
-    RESUME,
     RecordCommit,
     shortened,
 )
@@ -88,27 +88,31 @@ class AgentReleases(msgspec.Struct, frozen=True):
             validate_writer(self._actor.declared(), [application])
         secret = partial(Assignment, application=application, profile=profile, is_secret=True)
         proposal = Proposal(assignments=tuple(secret(name=it, value=values[it]) for it in values))
-        # Stored releases are recognized by this text, so it must stay the same in later versions.
         message = f"secrets for {profile or 'all profiles'}: {version}"
-        return await _until_unmoved(partial(self._release_once, application, proposal, message))
+        command = ApplyRelease(proposal=proposal, message=message)
+        return await _until_unmoved(
+            partial(self._release_once, application, command, (profile, version))
+        )
 
     async def _release_once(
-        self, app: str, proposal: Proposal, message: str
+        self, app: str, command: ApplyRelease, secrets: tuple[str, str]
     ) -> ReleasedApplication:
-        """Release a proposal, unless a stored release of the application has this message.
+        """Release secrets, unless a stored release of the application has this profile and version.
 
         The plan comes before the search, so its `base` makes the leader refuse the release if
         another caller has made one since the search.
         """
         actor = replace(self._actor, options=replace(self._actor.options, mode="consistent"))
         planner = replace(actor, origin=replace(actor.origin or WriteOrigin(), is_dry_run=True))
-        command = ApplyRelease(proposal=proposal, message=message)
         plan = (await planner.write(command)).plan
         assert plan is not None
         stored = (await actor.fetch(ListReleases(app=app))).value
-        if earlier := _standings([each for each in stored if each.release.message == message]):
+        if earlier := _standings([each for each in stored if each.release.has_secrets(*secrets)]):
             return earlier[0]
-        outcome = await actor.write(replace(command, proposal=replace(proposal, base=plan.base)))
+        assert command.proposal is not None
+        proposal = replace(command.proposal, base=plan.base)
+        command = replace(command, proposal=proposal, secrets=secrets)
+        outcome = await level_3.write_in_either_form(actor.write, command, secrets=None)
         assert outcome.plan is not None
         return self._result(outcome.plan, outcome.number).applications[0]
 
@@ -138,7 +142,10 @@ class AgentReleases(msgspec.Struct, frozen=True):
         actor.reaches("path", "/v1/release/")
         actor.require("key", RECORDER_PREFIX, "write-tree")
         commit = _commit(head, actor.origin.identity if actor.origin else "")
-        await actor.write(RecordCommit(commit=commit, followed=tuple(followed)))
+        hidden = _hidden_warnings(head.result.hidden_values if head.result else ())
+        command = RecordCommit(commit=commit, followed=tuple(followed), hidden_values=hidden)
+        old = replace(commit, stops=tuple(replace(each, failure=UNSET) for each in commit.stops))
+        await level_3.write_in_either_form(actor.write, command, commit=old, hidden_values=None)
 
     def details(self, application: str, release: int) -> Read[ReleaseDetails]:
         actor = self._actor
@@ -155,8 +162,8 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 commit=found.commit,
                 commit_author=found.commit_author,
                 undoes=found.undoes,
-                source="" if found.source == RESUME else found.source,
-                is_resumed=found.source == RESUME,
+                source="" if found.source == level_3.RESUME else found.source,
+                is_resumed=found.is_resumed or found.source == level_3.RESUME,
                 overrides=found.overrides,
                 failing=tuple((each.node, each.id) for each in shown),
             )
@@ -213,35 +220,48 @@ class AgentReleases(msgspec.Struct, frozen=True):
 
     def _result(self, plan: Plan, number: int) -> ReleaseResult:
         declared = self._actor.declared()
+        hidden = [f"{it.name} in {it.application}" for it in plan.overrides if it.action == "hides"]
+        apps = (each.application for each in plan.applications)
         return ReleaseResult(
             number=number,
             has_changes=plan.has_changes,
             applications=tuple(
-                _released(it.application, it.release or number, it.state, it.reason)
+                _released(it.application, it.release or number, it.state, it.reason, it.is_held)
                 for it in plan.applications
             ),
             stopped=tuple(
-                StoppedApplication(it.application, it.kind, it.reason) for it in plan.stopped
+                StoppedApplication(
+                    it.application, it.kind, it.reason, plan.failed_before.get(it.application, 0)
+                )
+                for it in plan.stopped
             ),
             unclaimed=tuple(app for app in plan.unclaimed if may_read_folder(declared, app)),
             changed_files=tuple(each.path for each in plan.files if each.action),
-            warnings=(*_hidden_values(plan), *plan.warnings),
+            warnings=(*_hidden_warnings(hidden), *plan.warnings),
+            hidden_values=tuple(hidden),
+            rollout_warnings=tuple(it for app in apps for it in plan.warnings_by_app.get(app, ())),
             head=plan.same_head or number,
         )
 
 
-def _hidden_values(plan: Plan) -> list[str]:
+def _hidden_warnings(names: Sequence[str]) -> tuple[str, ...]:
     """Return a warning if overrides hide changes, because the files' author sees no plan."""
-    names = [f"{it.name} in {it.application}" for it in plan.overrides if it.action == "hides"]
-    text = f"{HIDDEN_VALUE} {first_few(names, _WARNINGS_MAX)}: see `registry release unset`"
-    return [text] if names else []
+    listed = first_few(list(names), _WARNINGS_MAX)
+    text = f"an override hides the new value of {listed}: see `registry release unset`"
+    return (text,) if names else ()
 
 
 def _commit(head: BranchHead, plugin: str) -> Commit:
     stopped = head.result.stopped if head.result else ()
     stops = [
-        Stop(tuple(each.name for each in apps), shortened(reason, _TEXT_MAX))
-        for reason, apps in grouped(stopped, lambda each: each.reason).items()
+        Stop(
+            tuple(each.name for each in apps),
+            shortened(reason, _TEXT_MAX),
+            failure_text(failed) if failed else None,
+        )
+        for (reason, failed), apps in grouped(
+            stopped, lambda it: (it.reason, it.failed_release)
+        ).items()
     ]
     return Commit(
         repository=head.repository,
@@ -261,8 +281,8 @@ def _commit(head: BranchHead, plugin: str) -> Commit:
 
 def _file_warnings(result: ReleaseResult) -> tuple[str, ...]:
     """Leave out the warnings about an application's rollout, which are soon out of date."""
-    apps = {each.name for each in result.applications}
-    kept = [each for each in result.warnings if each.partition(": ")[0] not in apps]
+    passing = set(result.rollout_warnings)
+    kept = [each for each in result.warnings if each not in passing]
     if rest := kept[_WARNINGS_MAX:]:
         kept[_WARNINGS_MAX:] = [f"and {len(rest)} more: `registry release plan` lists them"]
     return tuple(shortened(each, _TEXT_MAX) for each in kept)
@@ -298,24 +318,35 @@ def _concerned(plan: Plan) -> list[str]:
 
 
 async def _until_unmoved(release: Callable[[], Awaitable[T]]) -> T:
-    """Await `release`, and repeat it if the configuration has changed since its plan."""
+    """Await `release`, and repeat it after a conflict, such as a change since its plan."""
     for _ in range(_RETRIES_MAX):
         try:
             return await release()
         except CommandRefused as error:
-            if str(error) != MOVED.reason:
+            if error.kind != "conflict":
                 raise
     return await release()
 
 
-def _released(app: str, number: int, state: State, reason: str) -> ReleasedApplication:
-    is_held = state is State.RUNNING and files_wait(state, reason)
+def _released(
+    app: str, number: int, state: State, reason: str, is_held: bool | None
+) -> ReleasedApplication:
+    if is_held is None:
+        is_held = state is State.RUNNING and level_3.reason_of(state, reason, app).holds_files(
+            state
+        )
     return ReleasedApplication(app, number, state.value, reason, is_held)
 
 
 def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
     return [
-        _released(it.application, each.release.number, it.state, it.reason)
+        _released(
+            it.application,
+            each.release.number,
+            it.state,
+            it.reason,
+            None if each.held is None else it.application in each.held,
+        )
         for each in stored
         for it in each.applications
     ]

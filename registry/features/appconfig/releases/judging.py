@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.reasons import Reason
 from registry.api_objects.release_plans import (
     Action,
     DriftAction,
@@ -16,7 +17,6 @@ from registry.api_objects.release_plans import (
     StoppedObject,
 )
 from registry.api_objects.rollouts import State
-from registry.api_objects.waiting_files import ALREADY_SERVED
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import comparing
@@ -43,12 +43,15 @@ from registry.storage.store import Reader
 #: application.
 _NAMED_MAX, _ERRORS_MAX = 5, 3
 
-_IMMEDIATE: Final = "it was asked for without a rollout"
 _REMOVAL_WAITS: Final = "its removal needs approval: ask for it when its rollout has ended"
 
 
 class KeptBack(InvalidInput):
     """Queued files have been paused, or have failed in another release, while they waited."""
+
+    def __init__(self, app: str, reason: Reason) -> None:
+        super().__init__(reason.text(app))
+        self.reason = reason
 
 
 @dataclass(slots=True)
@@ -101,8 +104,9 @@ class Judge:
         ):
             return
         draft.new = draft.old
-        draft.rollout = Rollout(
-            app=draft.app, state=State.ABORTED, reason=ALREADY_SERVED, former=current.number
+        reason = Reason("already-served")
+        draft.rollout = Rollout(app=draft.app, former=current.number).in_state(
+            State.ABORTED, reason
         )
         if not (draft.ends_pending or draft.overrules_queue):
             self.attempt.plan.applications.append(
@@ -110,7 +114,8 @@ class Judge:
                     application=draft.app,
                     action="releases",
                     state=State.APPLIED,
-                    reason=ALREADY_SERVED,
+                    reason=reason.text(draft.app),
+                    is_held=False,
                 )
             )
 
@@ -174,7 +179,7 @@ class Judge:
         planned = await self._plan(draft, case, found)
         rollout = planned.rollout
         if obstacle:
-            rollout = replace(rollout, held=obstacle.reason, reason=obstacle.reason)
+            rollout = replace(rollout.in_state(rollout.state, obstacle.reason), held=obstacle.text)
         if draft.needs_approval and await self._needs_approval(draft, new):
             if draft.is_removal and draft.running_edits:  # a removal cannot be queued
                 self._stop(draft, "invalid", [_REMOVAL_WAITS])
@@ -187,20 +192,19 @@ class Judge:
     async def _keep_back(self, draft: AppDraft, new: Revision, obstacle: Obstacle) -> None:
         """Leave the application on its release, and keep the files for `resume`."""
         attempt = self.attempt
-        reason = obstacle.stored_reason or obstacle.reason
         if attempt.dequeued:
-            raise KeptBack(reason)
+            raise KeptBack(draft.app, obstacle.reason)
         attempt.plan.stopped.append(
-            StoppedObject(draft.app, "withdrawn", obstacle.reason, obstacle.is_pause)
+            StoppedObject(draft.app, "withdrawn", obstacle.text, obstacle.is_pause)
         )
+        if obstacle.failed_release:
+            attempt.plan.failed_before[draft.app] = obstacle.failed_release
         if attempt.draft.tree or attempt.draft.is_by_hand:
             return
         # No directory is stored, as with `-app`, so only a rollout can hold the files.
         if new.content != (await attempt.read(newest_files, draft.current)).content:
-            former = draft.current.number
-            draft.rollout = Rollout(
-                app=draft.app, state=State.ABORTED, reason=reason, former=former
-            )
+            rollout = Rollout(app=draft.app, former=draft.current.number)
+            draft.rollout = rollout.in_state(State.ABORTED, obstacle.reason)
 
     def _case(self, draft: AppDraft, new: Revision, reader: Reader) -> Case:
         return replace(
@@ -255,7 +259,8 @@ class Judge:
         )
         terms = (proposal.terms or Terms()).over(case.new.content.terms).over(DEFAULT_TERMS)
         if reason := self._reason_to_skip(draft, found):
-            return Planned(replace(rollout, reason=reason, terms=replace(terms, steps=())), [])
+            rollout = rollout.in_state(State.APPLIED, reason)
+            return Planned(replace(rollout, terms=replace(terms, steps=())), [])
         for service in terms.services:  # the rollout's outcome reveals the service's health
             attempt.permissions.validate("service", service, "read")
         # The same salt chooses the same instances, so a repeated mistake harms no others.
@@ -264,17 +269,17 @@ class Judge:
         rollout = replace(rollout, terms=terms, salt=salt, judges=self.judges)
         return await attempt.read(plan_rollout, rollout, self.attesting)
 
-    def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> str:
-        """Return why the release is served at once, without a rollout; "" if it may need one."""
+    def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> Reason | None:
+        """Return why the release is served at once, without a rollout; None if it may need one."""
         if draft.rollback_of:
-            return f"it returns to release {draft.rollback_of}"
+            return Reason("rollback", str(draft.rollback_of))
         if draft.is_removal:
-            return "the application is removed"
+            return Reason("removal")
         if not draft.old.content.files:
-            return "there is no earlier release to go back to"
+            return Reason("first")
         if not found.changed:
-            return "no result changes"
-        return _IMMEDIATE if self.attempt.proposal.is_immediate else ""
+            return Reason("no-change")
+        return Reason("immediate") if self.attempt.proposal.is_immediate else None
 
     async def _needs_approval(self, draft: AppDraft, new: Revision) -> bool:
         """Whether the change needs approval now, or together with an unfinished release."""
@@ -300,6 +305,7 @@ class Judge:
                 action=action,
                 release=rollout.number,
                 state=ending if action == "ends" else rollout.state,
+                is_held=False,
             )
         )
 
@@ -308,9 +314,9 @@ class Judge:
         proposal = self.attempt.proposal
         self.room_bytes = found.room_bytes
         plan.changes += found.changes
-        plan.warnings += (f"{draft.app}: {each}" for each in found.warnings + found.override_errors)
+        plan.warn(draft.app, *found.warnings, *found.override_errors)
         if proposal.rollback:
-            plan.warnings += (f"{draft.app}: {each}" for each in found.errors)
+            plan.warn(draft.app, *found.errors)
         has_files = proposal.upload or proposal.resumed
         ending: DriftAction = "contained" if has_files and not draft.is_removal else "dropped"
         for each in drift(draft.app, draft.base, new, ending):
@@ -339,7 +345,8 @@ class Judge:
                 application=draft.app,
                 action="removes" if draft.is_removal else "releases",
                 state=rollout.state,
-                reason=rollout.reason,
+                reason=rollout.why.text(draft.app),
+                is_held=rollout.is_held,
                 after_approval=rollout.after_approval if rollout.state is State.WAITING else None,
                 replaces=draft.pending.number if draft.pending and not goes_on else 0,
                 rollback_of=draft.rollback_of,

@@ -6,7 +6,6 @@ from typing import NamedTuple
 
 from registry.features.appconfig.files.content import Content
 from registry.features.appconfig.files.tree import Tree
-from registry.features.appconfig.releases.branches import is_by_plugin
 from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.commits import COMMITS, last_commit
 from registry.features.appconfig.store.current import Current, is_behind
@@ -31,7 +30,7 @@ def newest_files(current: Current, reader: Reader) -> Newest:
         last = max(rollouts_of(reader, current.app), key=lambda it: it.files_number, default=None)
         if last and last.files_number > number:
             return Newest(last.files_number, get_revision(reader, last.revision).content)
-    elif not ((head := get_release(reader, number)) and is_by_plugin(head)):
+    elif not ((head := get_release(reader, number)) and head.plugin):
         number = max(each.head for each in COMMITS.scan(reader, name)) or number
     return Newest(number, directory_of(reader, name, number).content_of(current.app))
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput
 from registry.features.appconfig.releases import comparing
@@ -95,22 +96,23 @@ def _queue_or_join(attempt: Attempt, draft: AppDraft, rollout: Rollout, reader: 
         is_queued = True
         is_approved = not draft.needs_approval
         rollout = replace(rollout, state=State.RUNNING, is_approved=is_approved)
-        attempt.plan.warnings.append(f"{app}: {rollout.held}")
+        attempt.plan.warn(app, rollout.held)
     elif not (_is_urgent(attempt) or attempt.dequeued):
         is_queued = must_wait(reader, app, draft.edit) or bool(next_in_queue(reader, app))
         if is_queued:
-            rollout = replace(rollout, state=State.RUNNING, reason="")
+            rollout = rollout.in_state(State.RUNNING, Reason())
         if ahead and is_queued:
             text = f"this waits for the rollout of release {ahead.number}, to protect a secret"
-            attempt.plan.warnings.append(f"{app}: {text}. To skip the wait, use -now")
+            attempt.plan.warn(app, f"{text}. To skip the wait, use -now")
         elif ahead and draft.edit.secrets and (draft.carried_edits or not draft.running_edits):
-            attempt.plan.warnings.append(
-                f"{app}: the secret joins the rollout of release {ahead.number}, and is rolled "
-                "back if that fails. Keep the old secret valid until this release has succeeded"
+            attempt.plan.warn(
+                app,
+                f"the secret joins the rollout of release {ahead.number}, and is rolled "
+                "back if that fails. Keep the old secret valid until this release has succeeded",
             )
         elif ahead and draft.carried_edits:
             text = f"this joins the rollout of release {ahead.number}: a failure rolls both back"
-            attempt.plan.warnings.append(f"{app}: {text}")
+            attempt.plan.warn(app, text)
     if is_queued:
         draft.rollout = replace(rollout, is_queued=True)
         is_waiting = draft.pending is not None and draft.pending.state is State.WAITING
@@ -133,13 +135,14 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
         found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
         if set(found.unchanged).issuperset(await attempt.read(_profiles_on_trial, draft.app)):
             rollout = replace(rollout, keeps_step=True)
-            attempt.plan.warnings.append(
-                f"{draft.app}: no instance sees a difference from release {pending.number}, "
-                "so its rollout goes on at the same step"
+            attempt.plan.warn(
+                draft.app,
+                f"no instance sees a difference from release {pending.number}, "
+                "so its rollout goes on at the same step",
             )
     if pending.is_paused and rollout.state is State.RUNNING:
         text = f"the rollout stays paused until `registry release resume {draft.app}`"
-        attempt.plan.warnings.append(f"{draft.app}: {text}")
+        attempt.plan.warn(draft.app, text)
     draft.rollout = replace(rollout, keeps_pause=True)
 
 
@@ -182,7 +185,7 @@ async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
     text = f"the rollout of release {edits[0].number} {progress}, on top of this change"
     if proposal.rollback:
         text += ", because a rollback never changes a secret. To undo a secret, set it again"
-    attempt.plan.warnings += (f"{draft.app}: {each}" for each in (text, *found.errors))
+    attempt.plan.warn(draft.app, text, *found.errors)
 
 
 def _replaced_revisions(pending: Rollout, reader: Reader) -> dict[int, Revision]:

@@ -5,15 +5,14 @@ The rules are those of `registry/docs/rollouts.md`: "A bad release is rolled bac
 
 from __future__ import annotations
 
-import re
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from registry.api_objects.reasons import Reason, failure_text, pause_text
 from registry.api_objects.rollouts import State
-from registry.api_objects.waiting_files import NOTHING_ROLLED_BACK, pause_text, resume_advice
 from registry.features.appconfig.files.content import Content
-from registry.features.appconfig.releases.branches import RESUME, shortened
+from registry.features.appconfig.releases.branches import shortened
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.newest import newest_files
@@ -35,12 +34,11 @@ _WHY_MAX: Final = 60
 class Obstacle(NamedTuple):
     """Why new files are not tried now."""
 
-    reason: str
+    reason: Reason  # what a rollout stores
+    text: str  # for the plan, whose reader may also see the names of settings
     is_pause: bool = False
     ends_by_itself: bool = False  # if so, the files wait in the queue
-    #: If not empty, a rollout stores this instead of `reason`. It names no setting, because a token
-    #: that may only approve or roll back can read it.
-    stored_reason: str = ""
+    failed_release: int = 0  # the release that had the same files, and went back by itself
 
 
 async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obstacle | None:
@@ -53,38 +51,38 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
         return None
     if paused_by:
         return _pause_obstacle(attempt, draft, await remaining_in(attempt, draft, files))
-    remedy = f"revert them, or run {RESUME}"
-    if attempt.draft.is_by_hand:
-        remedy = f"commit them to the followed branch, and then run {RESUME}"
     if setback is None or await _is_reverted(attempt, draft, setback):
         return None
-    release = f"release {setback.number}"
     failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
     if not await _differ(attempt, draft, files, failed.content):
-        return Obstacle(f"its files have the values of {release}, which was rolled back: {remedy}")
+        reason = Reason("failed-before", str(setback.number))
+        text = reason.text(draft.app)
+        if attempt.draft.is_by_hand:
+            remedy = "commit them to the followed branch, and then run `registry release resume`"
+            text = f"{failure_text(setback.number)}: {remedy}"
+        return Obstacle(reason, text, failed_release=setback.number)
     if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, setback):
-        text = f"an instance that failed with {release} is still down: repair or replace it, or run"
-        return Obstacle(f"{text} `registry release resume {draft.app}`", ends_by_itself=True)
+        reason = Reason("harm-lasts", str(setback.number))
+        return Obstacle(reason, reason.text(draft.app), ends_by_itself=True)
     return None
 
 
 def _pause_obstacle(attempt: Attempt, draft: AppDraft, remaining: Remaining) -> Obstacle:
     app = draft.app
-    cause = pause_text(app, draft.current.paused_by)
+    paused_by = draft.current.paused_by
     if not remaining:
-        advice = resume_advice(app)
+        reason = Reason("paused", paused_by)
+        text = reason.text(app)
         if attempt.draft.is_by_hand:
-            advice += ", after you have committed them to the followed branch"
-        return Obstacle(f"{cause}. {advice}", is_pause=True)
+            text += ", after you have committed them to the followed branch"
+        return Obstacle(reason, text, is_pause=True)
+    reason = Reason("paused-with-value", paused_by)
     advice = "Correct or revert that first"
     if not remaining.unchanged:
+        reason = Reason("paused-uncertain", paused_by)
         advice = f"If that is corrected, run `registry release resume -force {app}`"
-    return Obstacle(
-        f"{cause}. The new files {remaining.text(has_names=True)}. {advice}",
-        is_pause=True,
-        stored_reason=f"{cause}. The new files {remaining.text(has_names=False)}, so {RESUME} "
-        f"refuses them. `registry release status {app}` shows what to correct",
-    )
+    text = f"{pause_text(app, paused_by)}. The new files {remaining.text(has_names=True)}. {advice}"
+    return Obstacle(reason, text, is_pause=True)
 
 
 async def resumption_refusal(attempt: Attempt) -> str:
@@ -95,11 +93,11 @@ async def resumption_refusal(attempt: Attempt) -> str:
         return ""
     remaining = await remaining_in(attempt, draft, (draft.new or draft.old).content)
     if not remaining:
-        attempt.plan.warnings.append(f"{app}: {NOTHING_ROLLED_BACK}")
+        attempt.plan.warn(app, "the newest files have no rolled-back value")
         return ""
     fact = remaining.text(has_names=may_read_folder(attempt.permissions, app))
     if attempt.proposal.is_forced:
-        attempt.plan.warnings.append(f"{app}: the newest files {fact}, and are released by force")
+        attempt.plan.warn(app, f"the newest files {fact}, and are released by force")
         return ""
     command = f"`registry release resume -force {app}`"
     advice = f"Correct or revert that first. Only if the value is right after all, run {command}"
@@ -154,7 +152,7 @@ async def update_pause(attempt: Attempt, draft: AppDraft) -> None:
         if not await _differ(attempt, draft, wanted, draft.old.content):
             _end_pause(draft)
             text = "the files match what is served again, so new files are no longer paused"
-            attempt.plan.warnings.append(f"{draft.app}: {text}")
+            attempt.plan.warn(draft.app, text)
 
 
 def _has_unfinished_files(draft: AppDraft) -> bool:
@@ -163,17 +161,15 @@ def _has_unfinished_files(draft: AppDraft) -> bool:
 
 
 def _pause(attempt: Attempt, draft: AppDraft) -> None:
-    draft.paused_by = f"the rollback of {attempt.caller}" if attempt.caller else "a rollback"
-    # The command and the UI send such a message if the user gives no reason.
-    default = rf"(Roll back( {re.escape(draft.app)}| to release \d+)?)?"
-    if not re.fullmatch(default, attempt.message):
+    draft.paused_by = f"a rollback by {attempt.caller}" if attempt.caller else "a rollback"
+    if attempt.message:
         draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
     text = (
         "new files are now paused, so that no commit brings the rolled-back values back. "
         "Revert or correct these values in your files, and apply or push that change. A revert "
         "ends the pause; after a correction, the result says how to release the files"
     )
-    attempt.plan.warnings.append(f"{draft.app}: {text}")
+    attempt.plan.warn(draft.app, text)
 
 
 def _end_pause(draft: AppDraft) -> None:
@@ -205,12 +201,10 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     draft.new = Revision(newest.content, draft.base.overrides)
     draft.files_number = newest.number
     source = get_release(reader, newest.number)
-    text = f"{app}: the newest files are those of release {newest.number}"
+    text = f"the newest files are those of release {newest.number}"
     if source and not may_see(attempt.permissions, source):
         source = replace(source, message="", commit="", commit_author="")
     if source and source.commit:
         text += f", commit {source.commit[:8]} by {source.commit_author}".removesuffix(" by ")
-    attempt.plan.warnings.append(
-        f"{text} ({source.message})" if source and source.message else text
-    )
+    attempt.plan.warn(app, f"{text} ({source.message})" if source and source.message else text)
     return source

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import astuple, replace
 
+from registry.api_objects import level_3
 from registry.api_objects.release_plans import StoppedObject
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import DEFAULT
@@ -71,7 +72,7 @@ async def _prepare_commit(server: ServerParts, command: RecordCommit) -> RecordC
 async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
     command = write.command
     assert isinstance(command, ApplyRelease)
-    proposal = command.proposal or Proposal()
+    proposal = level_3.new_proposal(command.proposal or Proposal())
     deadline_s = asyncio.get_running_loop().time() + ApplyRelease.takes_s
     for _ in _ATTEMPTS:
         await server.state.admit(ReadOptions())  # a new leader must first apply the earlier writes
@@ -161,6 +162,8 @@ async def _prepare(
     if source := draft.source:  # its author must not approve it, whoever has resumed it
         prepared = replace(prepared, person=source.person)
         command = replace(command, commit=source.commit, commit_author=source.commit_author)
+    if proposal.rollback and prepared.makes_release and not command.message:
+        command = replace(command, message=f"Roll back {proposal.rollback}")
     if proposal.is_forced:
         message = f"(with -force) {command.message}".strip()
         command = replace(command, message=message[:MESSAGE_CHARACTERS_MAX])
@@ -211,14 +214,13 @@ def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> N
     assert draft.new is not None
     app = draft.app
     content = draft.new.content
-    warnings = attempt.plan.warnings
     has_files = attempt.proposal.upload or attempt.proposal.resumed
     if content.approval and has_files and not server.settings.acl:
         raise InvalidInput("approval needs access control, to tell people apart")
     if content.approval and attempt.proposal.upload:
         named = {name for each in content.approval for name in each.split(",")}
         for name in sorted(named - {EACH_PROFILE, DEFAULT, *draft.new.profiles}):
-            warnings.append(f"{app}: approval names the profile {name}, which has no file")
+            attempt.plan.warn(app, f"approval names the profile {name}, which has no file")
 
 
 def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> None:

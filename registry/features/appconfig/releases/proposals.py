@@ -49,25 +49,16 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     base: str = ""  # `Plan.base` of the plan that was reviewed; "" skips this check
     prunes: bool = False  # allow empty configurations, and remove applications without files
     takes_over: bool = False  # whether the release may take applications from other repositories
-    is_retry: bool = False  # see `resumed`
+    is_retry: bool = False  # only for `level_3.old_proposal`
     # Whether a dry run lists an application as stopped even if the last full release already had
     # the same faulty files. If False, the plan only has a warning.
     lists_earlier_stops: bool = False
     is_immediate: bool = False  # whether it skips the rollout
     terms: Terms | None = None  # overrides the rollout terms of the manifest
-
-    @property
-    def resumed(self) -> str:
-        """The application whose newest stored files are to be released, or "".
-
-        It has no field of its own, so that it works at every feature level.
-        """
-        return self.only[0] if self.is_retry and self.only and not self.upload else ""
-
-    @property
-    def is_forced(self) -> bool:
-        """Whether `resumed` may bring rolled-back values back. It has no field either."""
-        return bool(self.resumed) and self.takes_over
+    #: The application whose newest stored files are to be released.
+    resumed: Annotated[str, Since(4)] = ""
+    #: Whether `resumed` may bring rolled-back values back.
+    is_forced: Annotated[bool, Since(4)] = False
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -104,6 +95,8 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
     steps: list[ReleaseStepObject] = []
     bake_ms: int = 0
     gaps: list[Gap] = []
+    #: Whether its files wait for a harmed instance. None in the plan of an older leader.
+    is_held: Annotated[bool | None, Since(4)] = None
 
 
 class Plan(msgspec.Struct, kw_only=True):
@@ -130,3 +123,13 @@ class Plan(msgspec.Struct, kw_only=True):
     same_head: Annotated[int, Since(2)] = 0
     #: Set by a leader of an earlier version that has something to write without `has_changes`.
     forgets: Annotated[bool, Since(2)] = False
+    #: A stopped application -> the release that had the same files, and went back by itself.
+    failed_before: Annotated[dict[str, int], Since(4)] = {}
+    #: Application -> those of `warnings` that are about its change.
+    warnings_by_app: Annotated[dict[str, list[str]], Since(4)] = {}
+
+    def warn(self, app: str, *texts: str) -> None:
+        """Add warnings about the change of one application."""
+        for warning in (f"{app}: {each}" for each in texts):
+            self.warnings.append(warning)
+            self.warnings_by_app.setdefault(app, []).append(warning)

@@ -6,6 +6,7 @@ A token sees an application's files only if it may read all of `config/APP/`.
 from __future__ import annotations
 
 from collections.abc import Generator
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
@@ -13,7 +14,6 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.api_objects.releases import ReleaseStandingObject
 from registry.api_objects.rollouts import State
-from registry.api_objects.waiting_files import shown_reason, shown_state
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.history import revision_as_of, was_head_for
 from registry.features.appconfig.releases.retention import rollouts_in
@@ -47,6 +47,7 @@ from registry.state.authors import shown_author
 from registry.state.base import Listing, Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
+from registry.values.fields.levels import Since
 from registry.values.text.times import time_text
 
 
@@ -61,6 +62,8 @@ class Summary(msgspec.Struct, frozen=True):
     release: Release
     is_head: bool
     applications: list[ReleaseStandingObject]
+    #: The applications whose files wait for a harmed instance. None from an older server.
+    held: Annotated[tuple[str, ...] | None, Since(4)] = None
 
 
 def summary_of(
@@ -76,8 +79,8 @@ def summary_of(
         remark = "" if it is own else f" (as part of release {it.number})"
         return ReleaseStandingObject(
             application=it.app,
-            state=shown_state(it.state, it.reason),
-            reason=(shown_reason(it.reason, it.app) + remark).strip(),
+            state=it.why.shown_state(it.state),
+            reason=(it.why.text(it.app) + remark).strip(),
             time=shown_time(it.state_ms),
             paused=it.is_paused and it.state is State.RUNNING,
             withdrawn=it.is_withdrawn,
@@ -91,12 +94,14 @@ def summary_of(
         release,
         author=shown_author(permissions, release.author),
         person="",
+        source=release.source and replace(release.source, plugin=""),  # a part of the author
         tree="",
         claims=release.claims if may_read_claims(permissions, release.claims) else (),
         applications=apps,
     )
-    rollouts = filter(None, (get_rollout(reader, app, release.number) for app in apps))
-    return Summary(shown, bool(release.tree), list(map(standing, rollouts)))
+    rollouts = list(filter(None, (get_rollout(reader, app, release.number) for app in apps)))
+    held = tuple(each.app for each in rollouts if carrier_of(reader, each).is_held)
+    return Summary(shown, bool(release.tree), list(map(standing, rollouts)), held)
 
 
 class ListReleases(Listing[Summary], tag="config-release-list", frozen=True, kw_only=True):

@@ -9,7 +9,6 @@ import msgspec
 from msgspec import UNSET, Meta, field
 
 from registry.api_objects.base import ApiObject, AuthorObject
-from registry.api_objects.reason_texts import reworded
 from registry.api_objects.release_plans import (
     PlannedApplicationObject,
     ReleaseChangeObject,
@@ -142,15 +141,16 @@ class ReleaseBody(DirectoryBody, frozen=True):
         return Proposal(
             repository=self.remove or self.repository,
             upload=pack(self.upload()) if has_files else b"",
-            only=(self.resume,) if self.resume else tuple(self.only),
+            only=tuple(self.only),
             assignments=(*(each.assignment() for each in self.unset), *sets),
             rollback=self.rollback.application if self.rollback else "",
             rollback_to=self.rollback.to if self.rollback else 0,
             removes=bool(self.remove),
             base=self.base,
             prunes=self.prune,
-            takes_over=self.take_over or self.force,
-            is_retry=bool(self.resume),
+            takes_over=self.take_over,
+            resumed=self.resume,
+            is_forced=self.force,
             is_immediate=self.now,
             terms=self.rollout.terms() if self.rollout else None,
         )
@@ -172,7 +172,6 @@ def _planned_object(planned: PlannedApplication, number: int) -> PlannedApplicat
     return PlannedApplicationObject.of(
         planned,
         release=planned.release or number,
-        reason=reworded(planned.reason),
         bake=duration_text(planned.bake_ms) if planned.steps else "",
         gaps=gap_objects(planned.gaps),
     )

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.errors import NotFound, PermissionDenied
 from registry.features.appconfig.rollouts.lifecycle import (
@@ -102,7 +103,7 @@ class PromoteRollout(_Steering, tag="config-rollout-promote", frozen=True, kw_on
         validate_writer(permissions, [self.app])
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
-        end_rollout(tx, rollout, State.PROMOTED, self.reason)
+        end_rollout(tx, rollout, State.PROMOTED, Reason(detail=self.reason))
 
 
 class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=True):
@@ -216,7 +217,7 @@ class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=T
 
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         withdraws = self.state in (State.FAILED, State.UNCONFIRMED)
-        end_rollout(tx, rollout, self.state, self.reason, withdraws=withdraws)
+        end_rollout(tx, rollout, self.state, Reason(detail=self.reason), withdraws=withdraws)
 
 
 class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, kw_only=True):
@@ -225,9 +226,9 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         running = unfinished_rollout(tx, self.app)
         if running is not None and running.state is State.RUNNING:
-            end_rollout(tx, running, State.ABORTED, self.reason)
+            end_rollout(tx, running, State.ABORTED, Reason(detail=self.reason))
         for queued in queued_rollouts(tx, self.app):
-            end_queued(tx, queued, State.ABORTED, self.reason)
+            end_queued(tx, queued, State.ABORTED, Reason(detail=self.reason))
         end_activity(tx, self.app)
 
 

@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
+from registry.api_objects.reasons import NEXT_START, Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.choosing import Group, grouped, groups_of, paced
 from registry.features.appconfig.rollouts.fleet import Candidate
-from registry.features.appconfig.rollouts.planning import NEXT_START, UNTRIED_REASON
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     CONFIRMING,
@@ -103,7 +103,8 @@ def decide(
     groups = groups_of(rollout, trials, fleet)
     objection = judgement.reason if judgement.verdict == "fail" else ""
     if harm := _harm_in(groups, rollout.terms, watch) or objection:
-        where = "after all had got it" if rollout.state is State.UNTRIED else _in_step(rollout)
+        is_untried = rollout.state is State.UNTRIED
+        where = "after all instances had got it" if is_untried else _in_step(rollout)
         return Verdict(State.FAILED, f"{where}, {harm}")
     if rollout.state is State.UNTRIED:
         return _watch_untried(rollout, trials, fleet, groups, watch)
@@ -269,7 +270,7 @@ def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advan
             return None
         return _unconfirmed(rollout, _delay(groups))
     if not trials:
-        return Verdict(State.UNTRIED, UNTRIED_REASON)
+        return Verdict(State.UNTRIED, Reason("no-follower").text(rollout.app))
     is_empty = not rollout.is_last_step and all(each.step < rollout.step for each in trials)
     return Advance(rollout.step + 1, STARTING) if is_empty else Advance(rollout.step, BAKING)
 
@@ -430,7 +431,7 @@ def _delay(groups: Sequence[Group]) -> str:
         "kept failing and recovering": sum(each.failures > 1 for each in trials),
     }
     found = (f"{_some(count, len(trials))} {text}" for text, count in counts.items() if count)
-    return next(found, "the instances did not serve for a whole bake in time")
+    return next(found, "the instances did not stay healthy for the whole `bake` time")
 
 
 def _observations(trials: Sequence[Trial], fleet: Sequence[Candidate], terms: Terms) -> str:
@@ -445,7 +446,7 @@ def _observations(trials: Sequence[Trial], fleet: Sequence[Candidate], terms: Te
         "fetched it and stayed healthy": fetched,
         "stayed healthy, but did not report it": len(healthy) - applied - fetched,
         "had no check that could show a failure": sum(not it.instance.has_checks for it in healthy),
-        "did not serve with it at the end": len(trials) - len(healthy),
+        "did not end up healthy with it": len(trials) - len(healthy),
     }
     found = (f"{_some(count, len(trials))} {text}" for text, count in counts.items() if count)
     text = f"{'; '.join(found)} (watched for {duration_text(terms.bake_ms)} per step)"

@@ -148,7 +148,7 @@ class _Attendant:
         if ended is not None and ended.began_index:
             self._server.recorder.count("release.rollouts", result=ended.state.value)
             text = "rollout ended: application=%s release=%d state=%s reason=%r"
-            logger.info(text, ended.app, ended.number, ended.state, ended.reason)
+            logger.info(text, ended.app, ended.number, ended.state, ended.why.text(ended.app))
 
     async def _sleep(self, changed: asyncio.Event) -> None:
         due_ms = self._watch.due_ms

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.evidence import new_trial
 from registry.features.appconfig.rollouts.fleet import read_fleet
@@ -28,7 +27,7 @@ from registry.features.appconfig.rollouts.storage import (
     attended_rollout,
     get_rollout,
     in_phase,
-    note_rollout,
+    note_state,
     put_rollout,
     put_trials,
     rollouts_of,
@@ -53,8 +52,6 @@ from registry.features.appconfig.store.releases import (
 from registry.state.base import Transaction
 from registry.state.level import state_level
 
-ROLLED_BACK: Final = "it was rolled back"
-
 
 def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     """Begin a new or just approved rollout: run it, await approval, or serve the release at once.
@@ -65,7 +62,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     earlier = unfinished_rollout(tx, rollout.app)
     is_taking_over = False
     if earlier is not None and earlier.number != rollout.number:
-        reason = f"release {rollout.number} has replaced it"
+        reason = replaced_by(rollout.number)
         if rollout.state is earlier.state is State.RUNNING:
             # Instances that got the replaced release must also get the new release. So a set of
             # profiles is unchanged only if neither release changes it.
@@ -89,15 +86,19 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     announce(tx, rollout)
 
 
+def replaced_by(number: int) -> Reason:
+    return Reason(detail=f"release {number} has replaced it")
+
+
 def announce(tx: Transaction, rollout: Rollout) -> None:
     """Store a rollout that has entered a state, and note that for waiting readers and plugins."""
     put_rollout(tx, replace(rollout, state_ms=tx.now_ms))
     touch_release(tx, rollout.number)
-    note_rollout(tx, rollout, rollout.state.value, rollout.reason)
+    note_state(tx, rollout)
 
 
 def end_rollout(
-    tx: Transaction, rollout: Rollout, state: State, reason: str, *, withdraws: bool = False
+    tx: Transaction, rollout: Rollout, state: State, reason: Reason, *, withdraws: bool = False
 ) -> None:
     """Give a rollout its final state, and either serve its release to all or roll it back.
 
@@ -165,17 +166,17 @@ def _taken_over(
     return taken
 
 
-def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: str) -> Rollout:
+def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: Reason) -> Rollout:
     """Store a rollout's final state, and a summary of how its instances fared.
 
     The summary counts towards the stored size of the release.
     """
     if rollout.phase:
         _put_evidence(tx, rollout)
-    ended = replace(rollout, state=state, reason=reason, state_ms=tx.now_ms, phase="")
+    ended = replace(rollout.in_state(state, reason), state_ms=tx.now_ms, phase="")
     put_rollout(tx, ended)
     touch_release(tx, rollout.number)
-    note_rollout(tx, rollout, state.value, reason)
+    note_state(tx, ended)
     return ended
 
 
@@ -294,7 +295,7 @@ def continue_rollout(tx: Transaction, rest: Continuation, urgent: Rollout | None
     assert earlier is not None, "a release is refused if a rollout has ended since it was prepared"
     rollout = replace(rest.rollout, is_paused=earlier.is_paused, switches={})
     has_instances = _has_instances(tx, earlier)
-    _put_verdict(tx, earlier, State.REPLACED, f"release {rollout.number} has replaced it")
+    _put_verdict(tx, earlier, State.REPLACED, replaced_by(rollout.number))
     _pass_on(tx, earlier, rollout, withdraws=rest.is_rollback)
     if not has_instances:
         put_current(tx, _without_rollout(current_of(tx, rollout.app)))
@@ -409,9 +410,8 @@ def _pass_on(tx: Transaction, earlier: Rollout, later: Rollout, *, withdraws: bo
             continue
         rollout = replace(rollout, carried_by=later.number if number in carried else 0)
         if withdraws and not rollout.carried_by:
-            announce(
-                tx, replace(rollout, state=State.ABORTED, reason=ROLLED_BACK, is_withdrawn=True)
-            )
+            aborted = rollout.in_state(State.ABORTED, Reason("rolled-back"))
+            announce(tx, replace(aborted, is_withdrawn=True))
         else:
             put_rollout(tx, rollout)
             touch_release(tx, number)

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from registry.api_objects.reasons import Cause, Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.choosing import groups_of
 from registry.features.appconfig.rollouts.fleet import (
@@ -20,8 +21,16 @@ from registry.features.appconfig.rollouts.records import Gap, Instance, Rollout,
 from registry.features.appconfig.rollouts.storage import trials_of
 from registry.storage.store import Reader
 
-NEXT_START: Final = "a program may use a value only at its next start"
-UNTRIED_REASON: Final = f"no serving instance follows changes; {NEXT_START}"
+#: Why an instance cannot fully test a release, in the order in which they are shown.
+_WEAKNESSES: Final = {
+    "unattested": "without an agent, a passing check may be older than the release",
+    "unchecked": "no health check, so a bad release would go unnoticed",
+    "silent": "an instance cannot be a canary, and gets the release last, unless it sends its "
+    "instance id when it reads its configuration",
+    "down": "the rollout ignores an instance that is already down",
+    "static": "an instance that reads its configuration only at startup cannot be a canary; "
+    "`registry appconfig exec` would restart it for each release",
+}
 
 
 class Planned(NamedTuple):
@@ -49,17 +58,12 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
     followers = [each.instance for each in fleet if each.is_serving and each.instance.follows]
     followers += (each.instance for each in trials if each.instance.follows)
     if any(each.profiles not in rollout.unchanged for each in followers):
-        return replace(rollout, state=State.RUNNING, reason="")
+        return rollout.in_state(State.RUNNING, Reason())
     if fleet:
-        return replace(rollout, state=State.UNTRIED, reason=UNTRIED_REASON)
+        return rollout.in_state(State.UNTRIED, Reason("no-follower"))
     has_instances = any(health_by_place(reader, each) for each in services_of(rollout))
-    reason = (
-        "no instance has a profile that changes"
-        if has_instances
-        else "no instance is known; nothing will roll this back. "
-        "If a service with another name reads it, list that under `services` in the manifest"
-    )
-    return replace(rollout, state=State.APPLIED, reason=reason)
+    cause: Cause = "unused-profiles" if has_instances else "no-instance"
+    return rollout.in_state(State.APPLIED, Reason(cause))
 
 
 def forecast(
@@ -88,21 +92,21 @@ def forecast(
 
 def gaps_of(fleet: Collection[Candidate]) -> list[Gap]:
     """Count, by reason, the instances on which a rollout cannot fully test the release."""
-    counts = Counter(filter(None, map(_weakness, fleet)))
-    return [Gap(count, reason) for reason, count in sorted(counts.items())]
+    counts = Counter(map(_weakness, fleet))
+    return [Gap(counts[each], text) for each, text in _WEAKNESSES.items() if counts[each]]
 
 
 def _weakness(candidate: Candidate) -> str:
     instance = candidate.instance
     if not candidate.is_serving:
-        return "not serving, so not counted"
+        return "down"
     if not instance.has_checks:
-        return "no health check, so a bad release would go unnoticed"
+        return "unchecked"
     if instance.profiles is None:
-        return "not reporting a release, so only watched once all readers get it"
+        return "silent"
     if not instance.follows:
-        return "the configuration is read only at startup, so the release cannot be tested"
-    return "" if instance.is_attested else "no agent confirms that the checks have run again"
+        return "static"
+    return "" if instance.is_attested else "unattested"
 
 
 def _unmatched(reader: Reader, rollout: Rollout, fleet: list[Candidate]) -> Iterator[Gap]:
@@ -114,4 +118,4 @@ def _unmatched(reader: Reader, rollout: Rollout, fleet: list[Candidate]) -> Iter
         return
     labels = {name for each in fleet for name in each.labels}
     for step in (each for each in rollout.terms.steps if ":" in each and each not in labels):
-        yield Gap(0, f"the step {step} names no instance whose result changes")
+        yield Gap(0, f"the step {step} names no instance whose values change")

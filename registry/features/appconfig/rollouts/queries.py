@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.api_objects.rollouts import RolloutObject, RolloutStepObject, State
-from registry.api_objects.waiting_files import shown_reason, shown_state
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.queueing import queued_rollouts, rollout_on_trial
 from registry.features.appconfig.rollouts.records import BAKING, RETURNING, Instance, Rollout, Trial
@@ -66,8 +65,8 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         rollout,
         application=app,
         release=rollout.number,
-        state=shown_state(rollout.state, rollout.reason),
-        reason=shown_reason(rollout.reason, app) if is_listed else "",
+        state=rollout.why.shown_state(rollout.state),
+        reason=rollout.why.text(app) if is_listed else "",
         time=time_text(rollout.state_ms, digits_min=3),
         message=release.message if is_listed else "",
         steps=_steps(rollout) if is_listed else [],

@@ -15,8 +15,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.rollouts.lifecycle import ROLLED_BACK, announce
+from registry.features.appconfig.rollouts.lifecycle import announce
 from registry.features.appconfig.rollouts.records import RETURNING, Rollout
 from registry.features.appconfig.rollouts.setbacks import is_harm_lasting, last_setback
 from registry.features.appconfig.rollouts.storage import (
@@ -102,8 +103,8 @@ def dequeue(tx: Transaction, rollout: Rollout) -> Rollout:
     return replace(rollout, is_queued=False)
 
 
-def end_queued(tx: Transaction, rollout: Rollout, state: State, reason: str) -> None:
-    announce(tx, replace(dequeue(tx, rollout), state=state, reason=reason))
+def end_queued(tx: Transaction, rollout: Rollout, state: State, reason: Reason) -> None:
+    announce(tx, dequeue(tx, rollout).in_state(state, reason))
 
 
 def rest_of(queued: Rollout, later: Edit, *, is_rollback: bool) -> tuple[Edit, ...]:
@@ -122,6 +123,6 @@ def overrule(tx: Transaction, app: str, later: Edit, *, is_rollback: bool) -> No
         if rest:
             enqueue(tx, replace(each, edits=rest))
         elif is_rollback:
-            end_queued(tx, replace(each, is_withdrawn=True), State.ABORTED, ROLLED_BACK)
+            end_queued(tx, replace(each, is_withdrawn=True), State.ABORTED, Reason("rolled-back"))
         else:
-            end_queued(tx, each, State.REPLACED, "a later change has replaced it")
+            end_queued(tx, each, State.REPLACED, Reason(detail="a later change has replaced it"))

@@ -14,7 +14,10 @@ from __future__ import annotations
 from typing import Annotated, Final, Literal
 
 import msgspec
+from msgspec.structs import replace
 
+from registry.api_objects import level_3
+from registry.api_objects.reasons import Cause, Reason
 from registry.api_objects.rollouts import State
 from registry.enums import OpenEnum
 from registry.features.appconfig.files.policy import Terms
@@ -142,8 +145,10 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     app: str
     number: int = 0  # the number of its release
     state: State = State.APPLIED
-    # Explains the state; names no instance, because tokens that may not read instances see it.
+    # The two parts of `why`. They name no instance, because tokens that may not read instances see
+    # them.
     reason: str = ""
+    cause: Annotated[Cause, Since(4)] = ""
     state_ms: int = 0  # the wall-clock time of the last change of state
     #: Rises with each change of the rollout and each failure of an instance. The leader's commands
     #: are refused if they are based on an older value.
@@ -198,6 +203,23 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     switches: Annotated[dict[int, int], Since(2)] = {}
     is_queued: Annotated[bool, Since(2)] = False  # whether it is in `Current.queue`
     is_approved: Annotated[bool, Since(2)] = False  # whether it was approved while it was queued
+
+    @property
+    def why(self) -> Reason:
+        """Why the rollout has its state."""
+        if self.cause:
+            return Reason(self.cause, self.reason)
+        return level_3.reason_of(
+            self.state, self.reason, self.app, is_rolled_back=self.is_withdrawn
+        )
+
+    def in_state(self, state: State, why: Reason) -> Rollout:
+        return replace(self, state=state, cause=why.cause, reason=why.detail)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether its files wait in the queue for a harmed instance."""
+        return self.state is State.RUNNING and self.why.holds_files(self.state)
 
     @property
     def steps(self) -> int:

@@ -8,7 +8,6 @@ from typing import Annotated
 from msgspec import Meta, field
 
 from registry.api_objects.base import ApiObject
-from registry.api_objects.reason_texts import reworded
 from registry.api_objects.rollouts import (
     RolloutGapObject,
     RolloutInstanceObject,
@@ -40,7 +39,7 @@ def terms_object(terms: Terms) -> RolloutTermsObject:
 
 
 def gap_objects(gaps: Iterable[Gap]) -> list[RolloutGapObject]:
-    return [RolloutGapObject.of(each, reason=reworded(each.reason)) for each in gaps]
+    return [RolloutGapObject.of(each) for each in gaps]
 
 
 def instance_object(trial: Trial) -> RolloutInstanceObject:

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, Final
+from typing import Annotated, Final, cast
 
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects import level_3
 from registry.api_objects.rollouts import State
-from registry.api_objects.waiting_files import ALREADY_SERVED
 from registry.enums import EventAction
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.records import (
@@ -35,6 +35,7 @@ from registry.features.appconfig.store.objects import discard, retain
 from registry.features.appconfig.store.releases import part_of
 from registry.features.appconfig.store.rights import folder_of
 from registry.state.base import Event, Transaction
+from registry.state.level import state_level
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
@@ -135,7 +136,7 @@ def last_rollout(reader: Reader, app: str) -> Rollout | None:
         return None
     start = ROLLOUTS.key(app)
     rows = (ROLLOUTS.decode(raw) for _, raw in reader.scan(start, prefix_stop(start), reverse=True))
-    return next((each for each in rows if each.reason != ALREADY_SERVED), None)
+    return next((each for each in rows if each.why.cause != "already-served"), None)
 
 
 def unfinished_rollout(reader: Reader, app: str) -> Rollout | None:
@@ -175,7 +176,15 @@ def trials_of(reader: Reader, app: str) -> list[Trial]:
     return list(filter(None, found))
 
 
+def storable(reader: Reader, rollout: Rollout) -> Rollout:
+    """Return the rollout in the form that the state's feature level allows."""
+    if not rollout.cause or state_level(reader) >= level_3.FIELDS_LEVEL:
+        return rollout
+    return replace(rollout, cause="", reason=level_3.text_of(rollout.why, rollout.app))
+
+
 def put_rollout(tx: Transaction, rollout: Rollout) -> None:
+    rollout = storable(tx, rollout)
     log_if_illegal(get_rollout(tx, rollout.app, rollout.number), rollout)
     ROLLOUTS.put(tx, replace(rollout, modify_index=tx.index), rollout.app, part_of(rollout.number))
     tx.touch(rollout_topic(rollout.app))
@@ -252,6 +261,15 @@ def note_rollout(tx: Transaction, rollout: Rollout, action: EventAction, reason:
     name = f"release {rollout.number}"
     prefix = folder_of(rollout.app)
     tx.events.append(Event("release", action, name, reason=reason, prefix=prefix))
+
+
+def note_state(tx: Transaction, rollout: Rollout) -> None:
+    """Tell the timeline of a rollout's new state. The entry's action is "STATE:CAUSE"."""
+    if state_level(tx) < level_3.FIELDS_LEVEL:
+        note_rollout(tx, rollout, rollout.state.value, storable(tx, rollout).reason)
+        return
+    why = rollout.why
+    note_rollout(tx, rollout, cast("EventAction", f"{rollout.state}:{why.cause}"), why.detail)
 
 
 def forget_rollout(tx: Transaction, rollout: Rollout) -> None:

@@ -8,16 +8,19 @@ served is worked out at each read, in `releases/commit_results.py`.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
+from registry.api_objects import level_3
 from registry.features.appconfig.store.releases import part_of
 from registry.state.base import Transaction
 from registry.state.invariants import Invariants, assert_keyed
 from registry.state.tables import Table
 from registry.state.topics import table_topic
 from registry.storage.store import Reader, prefix_stop
+from registry.values.fields.levels import Since
 
 TOPIC: Final = table_topic("config-commits")
 
@@ -27,6 +30,13 @@ class Stop(msgspec.Struct, frozen=True):
 
     applications: tuple[str, ...]
     reason: str
+    #: If the same files have gone back by themselves: that fact, without advice. Otherwise None.
+    failure: Annotated[str | UnsetType | None, Since(4)] = UNSET
+
+    @property
+    def earlier_failure(self) -> str | None:
+        """`failure`, also for a stop of level 3."""
+        return level_3.failure_in(self.reason) if self.failure is UNSET else self.failure
 
 
 class Commit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

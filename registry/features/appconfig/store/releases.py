@@ -7,11 +7,12 @@ What became of a release is stored for each of its applications, in `rollouts/st
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.api_objects import level_3
 from registry.enums import EventAction
 from registry.features.appconfig.store.rights import ROOT, folder_of, may_list, may_read_claims
 from registry.state.authors import Author
@@ -19,11 +20,19 @@ from registry.state.base import Event, Refused, Transaction
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
+from registry.values.fields.levels import Since
 
 MESSAGE_CHARACTERS_MAX: Final = 1024
 
 #: Touched by each new release, and whenever a rollout changes its state.
 TOPIC: Final = table_topic("config-releases")
+
+
+class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What has made a release."""
+
+    plugin: str = ""  # the plugin's identity, such as "plugin:git"; "" for other clients
+    secrets: tuple[str, str] | None = None  # the profile and the version of a plugin's secrets
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -41,6 +50,21 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     applications: tuple[str, ...] = ()  # the applications concerned; each has a rollout
     size_bytes: int = 0
     is_purged: bool = False  # whether its files were erased
+    source: Annotated[Source | None, Since(4)] = None
+    # A 16th field would change the bytes of all stored releases: msgpack's map header would grow.
+
+    @property
+    def plugin(self) -> str:
+        """The identity of the plugin that has made the release, or ""."""
+        if self.source is not None:
+            return self.source.plugin
+        return level_3.plugin_of(self.author.description) if self.author else ""
+
+    def has_secrets(self, profile: str, version: str) -> bool:
+        """Whether a plugin has made the release for this version of a profile's secrets."""
+        if self.source is not None:
+            return self.source.secrets == (profile, version)
+        return level_3.is_secrets_message(self.message, profile, version)
 
 
 RELEASES: Final = Table("config-releases", Release)

@@ -277,7 +277,7 @@ async def test_a_rollback_lasts_until_somebody_resumes(team: Team, only: list[st
         assert (stops(answer), answer["Changed"]) == ({"web": "withdrawn"}, is_stored)
     await team.send(setting("b", "5") | NOW)
     assert await read(agent, "web") == {"a": 1, "b": 5, "password": "old"}
-    assert await paused_by(agent) == "the rollback of Ann"
+    assert await paused_by(agent) == "a rollback by Ann"
     assert await agent.status(APPLY, await agent.token(key="config/:read"), resume()) == 403
     assert await agent.status(APPLY, ann.secret, resume() | NOW) == 403
     await team.end((await agent.ok(APPLY, ann.secret, resume(force=True)))["Number"], "promoted")

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from registry.api_objects.waiting_files import shown_reason
+from registry.api_objects import level_3
+from registry.api_objects.rollouts import State
 from support.access.guarded import Guarded, rules
 from support.inputs.release_api import APPLY, PLAN, apply, read, resume, rollback, stops
 
@@ -107,7 +108,10 @@ async def test_the_pause_tells_who_and_why_but_only_readers_the_settings(agent: 
     [": revert them, or run `registry release resume`", f". To release it, run {RESUME}"],
 )
 def test_the_stored_advice_of_the_last_version_is_not_shown(advice: str) -> None:
-    shown = shown_reason(f"its files are paused by a rollback{advice}", "web")
-    assert ("resume" in shown, "`registry release status web`" in shown) == (False, True)
+    def shown(stored: str) -> str:
+        return level_3.reason_of(State.ABORTED, stored, "web").text("web")
+
+    paused = shown(f"its files are paused by a rollback{advice}")
+    assert ("resume" in paused, "`registry release status web`" in paused) == (False, True)
     failed = f"its files have the values of release 2, which was taken back{advice}"
-    assert shown_reason(failed, "web") == failed.replace("taken back", "rolled back")
+    assert shown(failed) == failed

@@ -26,7 +26,7 @@
   async function release({ Base }: Plan): Promise<void> {
     isRunning = true;
     try {
-      const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base, Message: message || proposal.title });
+      const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base, Message: message || (body.Rollback ? "" : proposal.title) });
       for (const { Reason } of outcome.Stopped) say(Reason, { isProblem: true });
       close(outcome.Changed);
     } catch (problem) {

@@ -157,7 +157,7 @@ def test_the_first_step_takes_one_instance_of_each_profile() -> None:
 def test_the_result_says_what_was_observed(report: dict[str, bool], words: str) -> None:
     reason = trying(1, 600, **report).rollout.reason
     assert reason.startswith(words)
-    assert reason.endswith("may use a value only at its next start") == bool(report)
+    assert reason.endswith("may need a restart to use the new values") == bool(report)
 
 
 @pytest.mark.parametrize("check_id", ["alive", "second"], ids=["alone", "beside another check"])
