@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import pytest
 import registry_git
@@ -20,9 +21,12 @@ from registry_notify import following, sending
 from registry_notify.backlog import REFUSALS_MAX, Backlog
 from registry_notify.messages import Message
 
+from registry.api_objects import level_3
+from registry.api_objects.reasons import SENTENCES, Reason
 from registry.errors import ConfigError
 from registry.plugin_api import Backoff
 from registry.plugins import supervisor
+from registry.state.level import FEATURE_LEVEL
 from registry.testing import free_ports
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
@@ -32,6 +36,7 @@ from support.leaks.cluster import new_key, write_keys
 from support.platforms.git_host import git_host
 from support.platforms.vault import running_vault
 from support.timing.waiting import until
+from support.upgrades.open_upgrade import founded_at
 
 SECRET = "a secret of the tests"
 KEY = "k3y-of-the-chat"
@@ -500,3 +505,60 @@ async def test_a_restart_raises_an_alarm_only_if_another_check_fails(
     (text,) = await chat.texts_until_now(agent)
     assert "broken" in text
     assert "restarting" not in text
+
+
+async def release_story(agent: Guarded, app: str, message: str) -> list[object]:
+    """Make each kind of release with this message. Return all states and exit statuses."""
+    numbers = []
+    seen = list[object]()
+
+    async def send(body: dict[str, Any]) -> None:
+        answer = await agent.ok(release_api.APPLY, body=body | {"Message": message})
+        seen.append([*release_api.states(answer).values(), *release_api.stops(answer).values()])
+        numbers.append(answer["Number"])
+
+    def files(price: int) -> dict[str, Any]:
+        return {"Files": {f"{app}/default.yaml": f"price: {price}"}, "Repository": app}
+
+    await send(files(1))
+    await release_api.follow(agent, app)
+    await send(files(2))
+    await send(release_api.rollback(app) | {"Now": True})  # ends the rollout
+    await send(files(1) | {"Only": [app]})  # the files are served already
+    await send(files(3) | {"Now": True})
+    await send(release_api.rollback(app) | {"Now": True})  # makes a release
+    await send(files(4) | {"Only": [app]})  # the files wait
+    await send(release_api.resume(app))
+    await agent.ok(f"PUT release/promote/{app}?{urlencode({'reason': message})}")
+    for number in filter(None, numbers):
+        seen.append(release_api.states(await agent.ok(f"GET release/state/{number}"))[app])
+        seen.append(await agent.run_command(ROOT, "release wait", str(number)))
+    timeline = await agent.ok(f"GET timeline?kind=release&prefix=config/{app}/")
+    # The leader may or may not have begun a step before the rollout ended.
+    return [*seen, [each["Action"] for each in timeline["Entries"] if each["Action"] != "step"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", [3, FEATURE_LEVEL])
+async def test_no_message_changes_a_state_an_event_or_an_exit_status(
+    chat: Chat, level: int
+) -> None:
+    reasons = [Reason(cause, "7") for cause in SENTENCES]
+    if level == 3:  # its timeline stores the same bytes for this reason and for such a message
+        reasons.remove(Reason("harm-lasts", "7"))
+    sentences = {text for it in reasons for text in (it.text("web"), level_3.text_of(it, "web"))}
+    sentences |= {"it was rolled back", "db is down; later run `registry release resume web`"}
+    messages = {f"app{at}": text for at, text in enumerate(["a message", *sorted(sentences)])}
+    with founded_at(level):
+        async with notifying(chat.section()) as agent:
+            await chat.texts_until_now(agent)  # so the plugin follows the timeline by now
+            stories = {app: await release_story(agent, app, it) for app, it in messages.items()}
+            # Messages come in order, and the last one of a story is about its `resume`.
+            last = list(messages)[-1], "changed"
+            await until(
+                lambda: last in ((it.get("Application"), it["Event"]) for it in chat.messages)
+            )
+    for app, message in messages.items():
+        events = [each["Event"] for each in chat.messages if each.get("Application") == app]
+        assert events == ["rolled-back", "rolled-back", "stopped", "changed"], message
+        assert stories[app] == stories["app0"], message
