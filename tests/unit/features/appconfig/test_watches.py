@@ -96,7 +96,8 @@ async def test_a_secret_reaches_only_a_handler_whose_token_may_read_it(
         )
         assert "weak" not in plugin.runs
         shown = caplog.text + str(await agent.ok("GET agent/plugins"))
-    assert "ValueError at " in shown
+    assert "ValueError: (its text is hidden" in shown
+    assert __file__ in shown  # the traceback says where
     assert "SEKRET" not in shown
     assert "PRINTED0" not in shown
 
