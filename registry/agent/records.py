@@ -81,6 +81,8 @@ class LocalCheck:
     awaits_state: bool = False
     #: Whether the check has had a result since the agent started. Until then its status is a guess.
     has_result: bool = False
+    #: Whether `output` tells of an expired TTL, and is no result or report. None if unknown.
+    has_expired: bool | None = None
     #: Who registered the check. Cleared once it is written to the catalog.
     origin: WriteOrigin | None = None
     #: If set, the check runs ahead of schedule until it has passed after this monotonic time.
@@ -103,6 +105,7 @@ class LocalCheck:
         """Take the state of the check that this one replaces."""
         self.status = before.status
         self.output = before.output
+        self.has_expired = before.has_expired
         self.critical_since = before.critical_since
         self.awaits_state = before.awaits_state
         if self.probe == before.probe:

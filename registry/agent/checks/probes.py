@@ -22,6 +22,7 @@ from contextlib import nullcontext
 
 from registry.agent.checks.base import TellsTimeout, timed_out_text
 from registry.agent.clock import Clock
+from registry.agent.outbound.networks import AddressNotAllowed
 from registry.agent.outbound.overload import TargetTimeout, raise_if_exhausted
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.definition_rules import STATUSES
@@ -121,6 +122,10 @@ class _StartSlot:
             self._slots.release()
 
 
+class NotProbed(CheckResult, frozen=True):
+    """The result of a check whose target this agent may not connect to."""
+
+
 async def _run_once(
     runner: CheckRunner, check_id: str, timeout_ns: int, timeout: TargetTimeout, has_failed: bool
 ) -> CheckResult:
@@ -134,6 +139,8 @@ async def _run_once(
         return CheckResult(CRITICAL, timed_out_text(timeout_ns))
     except Overloaded:
         raise
+    except AddressNotAllowed as error:
+        return NotProbed(CRITICAL, str(error))
     except Exception as error:
         raise_if_exhausted(error)
         if not isinstance(error, RegistryError):  # a `RegistryError` needs no traceback

@@ -15,6 +15,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from typing import cast
 
+from msgspec.structs import replace
+
 from registry.agent.checks.base import Follower, Report, timeout_of
 from registry.agent.checks.probes import Probes
 from registry.agent.clock import Clock, Wakeup, pause
@@ -86,7 +88,7 @@ def counted_result(check: LocalCheck, result: CheckResult) -> CheckResult | None
         outcome, kind, check.check_id, result.status, count, needed,
     )  # fmt: skip
     if 0 < definition.failures_before_warning <= progress.failures:
-        return CheckResult(WARNING, result.output)
+        return replace(result, status=WARNING)
     return None
 
 

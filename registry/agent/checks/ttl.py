@@ -34,7 +34,7 @@ class TtlRunner:
     def __init__(self, definition: CheckDefinition) -> None:
         self._ttl_s = definition.ttl_ns / SECOND
         self._deadline: float | None = None  # None: expired
-        self._last_output = ""
+        self._expiry = _expiry_after("")
         self._graces = 0
 
     def bind(self, context: CheckContext) -> None:
@@ -42,20 +42,20 @@ class TtlRunner:
         self._refreshed = Wakeup(self._clock)
         self._deadline = self._clock.monotonic() + self._ttl_s
 
-    def resume(self, began: float, output: str) -> CheckResult | None:
+    def resume(self, began: float, output: str, has_expired: bool | None) -> CheckResult | None:
         """Continue a TTL that started at `began`. Returns the result if it has already expired."""
-        self._last_output = output.removeprefix(_EXPIRED + _BEFORE_OUTPUT)
-        if output == _EXPIRED:
-            self._last_output = ""
+        if has_expired is None:  # Consul and version 0.11 say it only in the output
+            has_expired = output == _EXPIRED or output.startswith(_EXPIRED + _BEFORE_OUTPUT)
+        self._expiry = CheckResult(CRITICAL, output) if has_expired else _expiry_after(output)
         self._deadline = began + self._ttl_s
         if self._deadline > self._clock.monotonic():
             return None
         self._deadline = None
-        return self._expired()
+        return self._expiry
 
     def refresh(self, output: str) -> None:
         """Restart the TTL after a report of the application."""
-        self._last_output = output
+        self._expiry = _expiry_after(output)
         self._graces = 0
         was_expired = self._deadline is None
         self._deadline = self._clock.monotonic() + self._ttl_s
@@ -73,15 +73,15 @@ class TtlRunner:
                 self._deadline += -left + min(max(-left, GRACE_S_MIN), self._ttl_s)
             else:
                 self._deadline = None
-                report(self._expired())
+                report(self._expiry)
 
     async def run(self) -> CheckResult:
         """Return the result of an expired TTL, because a TTL check runs nothing itself."""
-        return self._expired()
+        return self._expiry
 
-    def _expired(self) -> CheckResult:
-        last = self._last_output and _BEFORE_OUTPUT + self._last_output
-        return CheckResult(CRITICAL, _EXPIRED + last)
+
+def _expiry_after(output: str) -> CheckResult:
+    return CheckResult(CRITICAL, _EXPIRED + (output and _BEFORE_OUTPUT + output))
 
 
 CHECK_TYPE = check_types.TTL.run_by(TtlRunner, type_name="ttl")

@@ -59,6 +59,7 @@ class CheckState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     check_id: str
     status: str = ""
     output: str = ""
+    has_expired: bool | None = None
     boot_id: str = ""
     probe: int | None = None
     saved_at: float = 0.0
@@ -132,6 +133,7 @@ class CheckStates:
             return
         check.status = state.status
         check.output = state.output
+        check.has_expired = state.has_expired
         if state.critical_since is not None:
             check.critical_since = state.critical_since - wall + now
         if is_same_probe:
@@ -192,6 +194,7 @@ class CheckStates:
             check_id=check_id,
             status=IN_CATALOG if check.awaits_state else check.status,
             output=check.output,
+            has_expired=check.has_expired,
             boot_id=self._boot_id,
             probe=check.probe,
             saved_at=wall,

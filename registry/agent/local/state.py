@@ -803,12 +803,14 @@ class LocalState:
         if isinstance(runner, TtlRunner):
             if check.progress.ran_at is None:
                 check.progress.ran_at = self.clock.monotonic()
-            if expired := runner.resume(check.progress.ran_at, check.output):
+            if expired := runner.resume(check.progress.ran_at, check.output, check.has_expired):
+                check.has_expired = True
                 self._set_state(check, expired.status, expired.output)
 
         def report(result: CheckResult) -> None:
             # The check may have been replaced or removed during the run.
             if self.checks.get(check.check_id) is check:
+                check.has_expired = isinstance(runner, TtlRunner)  # it reports nothing else
                 limit = self.output_bytes_max(definition) + _WORDS_BYTES_MAX
                 self._set_state(check, result.status, _capped(result.output, limit))
 
@@ -891,7 +893,7 @@ class LocalState:
             raise Rejected(f"CheckID {quote(check_id)} does not have associated TTL")
         output = _capped(output, self.output_bytes_max(check.definition))
         check.runner.refresh(output)
-        check.awaits_state = False
+        check.awaits_state = check.has_expired = False
         self._set_state(check, status, output)
         check.progress.ran_at = self.clock.monotonic()
         check.progress.extensions = 0
@@ -918,6 +920,7 @@ class LocalState:
             check.awaits_state = bool(may_be_hidden and check.definition.interval_ns)
             self._states.note(check.check_id)
             if there is not None:
+                check.has_expired = None
                 self._set_state(check, there.status, there.output)
                 if not check.definition.interval_ns:
                     # restart it, because alias and TTL checks report only changes

@@ -8,8 +8,9 @@ from ipaddress import ip_address, ip_network
 from registry.errors import Rejected
 from registry.values.catalog import ip_of
 
-#: The start of the error for a target without an allowed address.
-NOT_ALLOWED = "address not allowed"
+
+class AddressNotAllowed(Rejected):
+    """A host has no address in the allowed networks."""
 
 
 class AllowedNetworks:
@@ -31,7 +32,7 @@ class AllowedNetworks:
         return any(ip in each for each in networks)
 
     def among(self, addresses: list[str]) -> list[str]:
-        """Return the allowed addresses of one host. Raises `Rejected` if it has none."""
+        """Return the allowed addresses of one host. Raises `AddressNotAllowed` if it has none."""
         if allowed := list(filter(self.allows, addresses)):
             return allowed
-        raise Rejected(f"{NOT_ALLOWED}: {addresses[0]}")
+        raise AddressNotAllowed(f"address not allowed: {addresses[0]}")

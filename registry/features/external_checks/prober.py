@@ -13,11 +13,12 @@ from registry.agent.caller import Caller
 from registry.agent.checks.base import CheckContext
 from registry.agent.checks.grpc import GrpcRunner
 from registry.agent.checks.http import HttpRunner
+from registry.agent.checks.probes import NotProbed
 from registry.agent.checks.scheduler import CheckScheduler, StartQueue, failure_result, run_check
 from registry.agent.checks.tcp import TcpRunner
 from registry.agent.facade import AgentFacade
 from registry.agent.outbound.dialer import ClientTls, Dialer, client_tls
-from registry.agent.outbound.networks import NOT_ALLOWED, AllowedNetworks
+from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.records import FROM_API, LocalCheck
 from registry.errors import RegistryError, Unavailable
 from registry.features.external_checks.calls import (
@@ -164,7 +165,7 @@ class _Prober:
         return LocalCheck(definition, "external", FROM_API, runner)
 
     def _report(self, number: int, result: CheckResult) -> None:
-        is_refused = result.output.startswith(NOT_ALLOWED)
+        is_refused = isinstance(result, NotProbed)
         outcome: Outcome = "refused" if is_refused else result.status
         if self._outcomes.get(number, outcome) == outcome:
             return

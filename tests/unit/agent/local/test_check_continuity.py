@@ -89,6 +89,8 @@ async def started(host: Host) -> AsyncIterator[None]:
         yield
 
 
+EXPIRED_AFTER = "TTL expired (last output before timeout follows): "
+
 disturbances = pytest.mark.parametrize("how", ["restart", "repeat", "edit"])
 
 
@@ -171,6 +173,20 @@ async def test_the_deadline_of_a_ttl_stays(host: Host, how: str) -> None:
             await host.clock.advance(2)
             assert host.state[1] == "TTL expired (last output before timeout follows): fine"
             await host.disturb(how, ttl("c", 600))
+
+
+@disturbances
+@pytest.mark.parametrize("output", ["TTL expired", f"{EXPIRED_AFTER}fine"])
+async def test_a_report_that_reads_like_an_expiry_stays_a_report(
+    host: Host, how: str, output: str
+) -> None:
+    async with started(host):
+        await host.define(ttl("c", 600))
+        host.local.update_ttl("c", "critical", output)
+        for _ in range(2):
+            await (host.restart() if how == "restart" else host.disturb(how, ttl("c", 600)))
+            await host.clock.advance(601)
+            assert host.state == ("critical", EXPIRED_AFTER + output)
 
 
 @disturbances
