@@ -45,39 +45,33 @@ STATUSES: tuple[KnownStatus, ...] = ("passing", "warning", "critical")
 
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
 
-#: What to write in a file, by a part of the API's error text. The API's texts are Consul's.
-_REMEDIES = {
-    "Missing service name": 'add "name"',
-    "Missing check name": 'add "name"',
-    "Invalid service address": "write the address that callers connect to, or leave it out",
-    "Bad check status": 'write "passing", "warning" or "critical"',
-    "Interval and TTL": 'keep "ttl" if the program reports by itself, and otherwise "interval"',
-    "Interval must be": 'add "interval": "10s"',
-    "TTL must be >": 'say what to check, with "http", "tcp", "grpc", "args" or "ttl"',
-}
-
 
 class DefinitionRefused(ConfigError):
-    """A well-formed definition has invalid values; `status` is the HTTP status to return."""
+    """A well-formed definition has invalid values; `status` is the HTTP status to return.
 
-    def __init__(self, reason: str, *, status: int = 400) -> None:
+    `reason` is the API's text, which is Consul's. `remedy` says what to write in a file instead.
+    """
+
+    def __init__(self, reason: str, remedy: str = "", *, status: int = 400) -> None:
         super().__init__(reason)
+        self.remedy = remedy
         self.status = status
 
     @property
     def reason_for_files(self) -> str:
         """The reason, followed by what to write in a file instead."""
-        remedies = (remedy for part, remedy in _REMEDIES.items() if part in self.reason)
-        return "; ".join((self.reason, *remedies))
+        return f"{self.reason}; {self.remedy}" if self.remedy else self.reason
 
 
 def validate_service(service: ServiceDefinition) -> None:
     """Raise `DefinitionRefused` for the first error, in the order of the API."""
     _validate_sizes(service)
     if not service.name:
-        raise DefinitionRefused("Missing service name")
+        raise DefinitionRefused("Missing service name", 'add "name"')
     if service.address and _is_unspecified(service.address):
-        raise DefinitionRefused("Invalid service address")
+        raise DefinitionRefused(
+            "Invalid service address", "write the address that callers connect to, or leave it out"
+        )
     if service.port > PORT_MAX:
         raise DefinitionRefused(f"Port cannot be greater than {PORT_MAX}")
     if reason := weights_error(service.weights):
@@ -90,8 +84,7 @@ def validate_service(service: ServiceDefinition) -> None:
     if reason := ports_error(service.ports, service.port):
         raise DefinitionRefused(reason)
     for check in service.checks:
-        if reason := check_error(check):
-            raise DefinitionRefused(f"Invalid check: {reason}")
+        _validate_options(check)
     if any(check.status and check.status not in STATUSES for check in service.checks):
         raise DefinitionRefused("Status for checks must 'passing', 'warning', 'critical'")
     if reason := _tagged_addresses_error(service.tagged_addresses):
@@ -102,11 +95,16 @@ def validate_check(check: CheckDefinition) -> None:
     """Raise `DefinitionRefused` if a check of `/v1/agent/check/register` is invalid."""
     _validate_sizes(check)
     if not check.name:
-        raise DefinitionRefused("Missing check name")
+        raise DefinitionRefused("Missing check name", 'add "name"')
     if check.status and check.status not in STATUSES:
-        raise DefinitionRefused("Bad check status")
-    if reason := check_error(check):
-        raise DefinitionRefused(f"Invalid check: {reason}")
+        raise DefinitionRefused("Bad check status", 'write "passing", "warning" or "critical"')
+    _validate_options(check)
+
+
+def _validate_options(check: CheckDefinition) -> None:
+    reason, remedy = _options_error(check)
+    if reason:
+        raise DefinitionRefused(f"Invalid check: {reason}", remedy)
 
 
 def _validate_sizes(definition: ServiceDefinition | CheckDefinition) -> None:
@@ -120,22 +118,29 @@ def _validate_sizes(definition: ServiceDefinition | CheckDefinition) -> None:
 
 def check_error(check: CheckDefinition) -> str:
     """Return an error text if the check's interval, TTL or options do not fit its type, else ""."""
+    return _options_error(check)[0]
+
+
+def _options_error(check: CheckDefinition) -> tuple[str, str]:
+    """Return the text of `check_error`, and what to write in a file instead."""
     needs = schedules(check)
     runs = "interval" in needs
     is_alias = "none" in needs
     if check.interval_ns > 0 and check.ttl_ns > 0:
-        return "Interval and TTL cannot both be specified"
+        remedy = 'keep "ttl" if the program reports by itself, and otherwise "interval"'
+        return "Interval and TTL cannot both be specified", remedy
     if runs and check.interval_ns <= 0:
-        return "Interval must be > 0 for Script, HTTP, or TCP checks"
+        return "Interval must be > 0 for Script, HTTP, or TCP checks", 'add "interval": "10s"'
     if runs and is_alias:
-        return "Interval cannot be set for Alias checks"
+        return "Interval cannot be set for Alias checks", ""
     if is_alias and check.ttl_ns > 0:
-        return "TTL must be not be set for Alias checks"
+        return "TTL must be not be set for Alias checks", ""
     if not runs and not is_alias and check.ttl_ns <= 0:
-        return "TTL must be > 0 for TTL checks"
+        remedy = 'say what to check, with "http", "tcp", "grpc", "args" or "ttl"'
+        return "TTL must be > 0 for TTL checks", remedy
     if check.output_max_size < 0:
-        return "MaxOutputMaxSize must be positive"
-    return expectation_error(check)
+        return "MaxOutputMaxSize must be positive", ""
+    return expectation_error(check), ""
 
 
 def expectation_error(check: CheckDefinition | CheckSpec) -> str:

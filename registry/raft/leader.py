@@ -204,11 +204,13 @@ class Leader:
         behind = self._replica.log.last_index - progress.match
         if behind > self._replica.config.max_trailing_for_promotion:
             raise ChangeRejected(
-                f"{server_id} is {behind} entries behind; promote it once it has caught up"
+                f"is {behind} entries behind; promote it once it has caught up", server=server_id
             )
         if progress.match < self._replica.configuration.index:
             # A voter with a blank disk could elect a leader that lacks committed entries.
-            raise ChangeRejected(f"{server_id} has not confirmed yet that it is a member; retry")
+            raise ChangeRejected(
+                "has not confirmed yet that it is a member; retry", server=server_id
+            )
 
     def _is_reachable(self, server_id: str) -> bool:
         return server_id == self._replica.id or self._is_alive(self.peers[server_id])

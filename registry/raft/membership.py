@@ -21,6 +21,12 @@ from registry.raft.messages import Configuration, Entry, LogPosition, Peer, Segm
 class ChangeRejected(Rejected):
     """A membership change that is not allowed; the message says why."""
 
+    def __init__(self, obstacle: str, *, server: str = "") -> None:
+        """If one server is the cause, `server` is the subject of `obstacle`."""
+        self.obstacle = obstacle
+        self.server = server
+        super().__init__(f"{server} {obstacle}" if server else obstacle)
+
 
 class ChangePending(Unavailable):
     """An earlier entry must be committed first (R-41). Nothing was done, so a retry is safe."""
@@ -109,7 +115,7 @@ def next_configuration(current: Configuration, change: ConfigChange) -> Configur
     others = [s for s in current.servers if s.id != change.id]
     following = _sorted(others if changed is None else [*others, changed])
     if not voter_ids(following):
-        raise ChangeRejected(f"{change.id} is the last voter; promote another server first")
+        raise ChangeRejected("is the last voter; promote another server first", server=change.id)
     return msgspec.structs.replace(following, segment=current.segment)
 
 
@@ -136,13 +142,14 @@ def _changed(server: Peer | None, change: ConfigChange) -> Peer | None:
             return Peer(change.id, change.address, VotingRole.LEARNER)
         if server.address != change.address:
             raise ChangeRejected(
-                f"{change.id} is a member already, at {server.address}; change its address instead"
+                f"is a member already, at {server.address}; change its address instead",
+                server=change.id,
             )
         return server
     if isinstance(change, Remove):
         return None
     if server is None:
-        raise ChangeRejected(f"{change.id} is not a member; add it as a learner first")
+        raise ChangeRejected("is not a member; add it as a learner first", server=change.id)
     if isinstance(change, ChangeAddress):
         return msgspec.structs.replace(server, address=change.address)
     role = VotingRole.VOTER if isinstance(change, Promote) else VotingRole.LEARNER

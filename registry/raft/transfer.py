@@ -51,5 +51,5 @@ def choose_target(voters: Mapping[str, Progress], wanted: str | None) -> str:
     if chosen is None:
         raise ChangeRejected("cannot find peer: there is no other voter to hand leadership to")
     if chosen not in voters:
-        raise ChangeRejected(f"{chosen} cannot lead: it is not another voter of this cluster")
+        raise ChangeRejected("cannot lead: it is not another voter of this cluster", server=chosen)
     return chosen

@@ -53,6 +53,10 @@ class PatternError(ValueError):
 class PatternTooLarge(PatternError, TooLarge):
     """Compiling the pattern, or matching it with a text, would exceed a limit."""
 
+    def __init__(self, reason: str, *, prefix: str = "") -> None:
+        self.reason = reason
+        super().__init__(prefix + reason)
+
 
 def _library() -> Any:
     """Import RE2 on first use, because the import takes 3 ms and up to 2.6 MiB."""
@@ -102,7 +106,7 @@ def count_classes(pattern: str) -> int:
 
 def _validate(limit: limits.Limit, size: int, remark: str = "") -> None:
     if size > limit.maximum:
-        raise PatternTooLarge(f"{limit.error()}{remark}")
+        raise PatternTooLarge(limit.excess() + remark, prefix="Too large: ")
 
 
 def _compile(text: str, *, captures: bool) -> Any:

@@ -170,7 +170,7 @@ def _set_query(
     if query.session:
         session = sessions.find_session(tx, query.session)
         if isinstance(session, Refused):
-            return Refused(session.reason.replace("failed session lookup", "invalid session", 1))
+            return Refused(f"invalid session: index error: {loose_uuid_error(query.session)}")
         if session is None:
             return Refused(f'invalid session "{query.session}"')
         query = msgspec.structs.replace(query, session=session.id)

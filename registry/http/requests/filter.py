@@ -21,7 +21,6 @@ def filter_errors() -> Iterator[None]:
     try:
         yield
     except FilterTooLarge as error:
-        reason = str(error).removeprefix("Too large: ")
-        raise HttpError(400, f"{TOO_LARGE}: {reason}") from None
+        raise HttpError(400, f"{TOO_LARGE}: {error}") from None
     except InvalidFilter as error:
         raise HttpError(500, f"Failed to create boolean expression evaluator: {error}") from None

@@ -125,7 +125,9 @@ class LeaseHolder:
             isinstance(change, Promote)
             and self.peers[change.id].match < replica.log.first_index - 1
         ):
-            raise ChangeRejected(f"{change.id} has not confirmed yet that it has the state; retry")
+            raise ChangeRejected(
+                "has not confirmed yet that it has the state; retry", server=change.id
+            )
         since = replica.now - replica.config.election_ticks
         reachable = sum(each == replica.id or self.peers[each].heard_at > since for each in voters)
         needed = 1 if following.segment.engine else majority(len(voters))
@@ -269,7 +271,7 @@ class LeaseHolder:
         voters = self._voters()
         able = {peer: each for peer, each in voters.items() if not each.condition.problem}
         if target in voters and target not in able:
-            raise ChangeRejected(f"{target} cannot lead: it cannot use the log engine")
+            raise ChangeRejected("cannot lead: it cannot use the log engine", server=target)
         self._successor = choose_target(able or voters, target)
 
     def end(self) -> None:

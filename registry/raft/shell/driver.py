@@ -276,7 +276,7 @@ class RaftDriver:
             term, index = self._state.core.propose_configuration(change)
             self._proposals.expect(term, index, future)
 
-        with self._naming(None if isinstance(change, Seal) else change.id):
+        with self._naming():
             await self._request(append)
 
     async def bootstrap(self, configuration: Configuration) -> None:
@@ -360,7 +360,7 @@ class RaftDriver:
         limit_s = 1.5 * self._settings.election_timeout_ms / 1000
         try:
             async with asyncio.timeout(limit_s):
-                with self._naming(target):
+                with self._naming():
                     await self._request(begin)
         except TimeoutError:
             raise TimedOut(f"leadership was not taken over within {limit_s:.1f} s") from None
@@ -390,15 +390,14 @@ class RaftDriver:
         self._inbox.submit(lambda: self._state.core.gone(peer))
 
     @contextmanager
-    def _naming(self, server_id: str | None) -> Iterator[None]:
+    def _naming(self) -> Iterator[None]:
         """Replace the server's id by its name in a `ChangeRejected` from the block."""
         try:
             yield
         except ChangeRejected as error:
-            subject, _, rest = str(error).partition(" ")
-            if subject != server_id:
+            if not error.server:
                 raise
-            raise ChangeRejected(f"{self.name_of(subject)} {rest}") from error
+            raise ChangeRejected(error.obstacle, server=self.name_of(error.server)) from error
 
     async def _request(self, begin: Callable[[asyncio.Future[Any]], None]) -> None:
         if not self._state.is_running:

@@ -66,8 +66,6 @@ CAMPAIGNS = 4
 #: needs more attempts, because the other servers start later.
 SEEDED_CAMPAIGNS = 30
 
-_FOUND = "found a cluster to join, and waits for its leader to send the state"
-
 
 class Wait(msgspec.Struct, frozen=True):
     """Try again later."""
@@ -263,6 +261,8 @@ class Inquiry(ABC):
     def __post_init__(self) -> None:
         self._news = asyncio.Event()
         self._logged_reason = ""
+        #: Whether this server has found a cluster, and only lacks the state from its leader.
+        self.waits_for_leader = False
 
     def members_changed(self) -> None:
         """A member of the gossip pool has changed: ask again at once."""
@@ -352,11 +352,6 @@ class Bootstrap(Inquiry):
         """Why this server is not part of a cluster yet, or "" if it is."""
         return self._logged_reason if self.consensus.is_blank else ""
 
-    @property
-    def waits_for_leader(self) -> bool:
-        """Whether this server has found a cluster, and only lacks the state from its leader."""
-        return self.waits_because.startswith(_FOUND)
-
     async def round(self) -> bool:
         # Read this before the questions, so that each server that the joins have found is asked.
         has_tried_joins = self.has_tried_joins.is_set()
@@ -414,8 +409,11 @@ class Bootstrap(Inquiry):
 
     async def _join(self, decision: Join) -> None:
         await self.consensus.adopt_cluster(decision.cluster_id)
-        self._has_found_cluster = True
-        text = f"{_FOUND}: cluster={decision.cluster_id or 'unnamed'}"
+        self._has_found_cluster = self.waits_for_leader = True
+        text = (
+            "found a cluster to join, and waits for its leader to send the state: "
+            f"cluster={decision.cluster_id or 'unnamed'}"
+        )
         if text != self._logged_reason:
             self._logged_reason = text
             logger.info("%s", text)
@@ -434,6 +432,7 @@ class Bootstrap(Inquiry):
             await asyncio.sleep(len(ids) * STAGGER_S)
 
     def _log_reason(self, decision: Wait | Conflict) -> None:
+        self.waits_for_leader = False
         if decision.reason != self._logged_reason:
             self._logged_reason = decision.reason
             level = logging.ERROR if isinstance(decision, Conflict) else logging.INFO

@@ -233,7 +233,7 @@ class _Compilation(msgspec.Struct):
         try:
             pattern = compile_pattern(text)
         except PatternTooLarge as error:
-            raise FilterTooLarge(str(error)) from None
+            raise FilterTooLarge(error.reason) from None
         self.patterns += 1
         self.steps_per_byte += pattern.steps_per_byte
         self.instructions += pattern.instructions

@@ -27,8 +27,12 @@ class Limit(NamedTuple):
 
     def error(self, where: str = "") -> TooLarge:
         """Return the error for a size above the maximum. `where` names a field."""
+        return TooLarge(f"Too large: {self.excess(where)}")
+
+    def excess(self, where: str = "") -> str:
+        """Say what is too large, and name the maximum."""
         subject = f"{self.subject} in {where[:64]}" if where else self.subject
-        return TooLarge(f"Too large: {subject}; use at most {self.maximum} {self.unit}")
+        return f"{subject}; use at most {self.maximum} {self.unit}"
 
     def validate(self, size: int, where: str = "") -> None:
         """Raise `TooLarge` if the size is above the maximum."""

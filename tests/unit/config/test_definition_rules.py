@@ -249,3 +249,12 @@ def test_warnings_about_names_that_dns_cannot_find(
     definition: ServiceDefinition, count: int
 ) -> None:
     assert len(service_warnings(definition)) == count
+
+
+def test_a_remedy_follows_from_the_fault_and_not_from_a_quoted_name() -> None:
+    with pytest.raises(DefinitionRefused) as raised:
+        validate_service(service(name=""))
+    assert raised.value.reason_for_files == 'Missing service name; add "name"'
+    with pytest.raises(DefinitionRefused, match="Missing service name") as raised:
+        validate_service(service(meta={"Missing service name": ""}))
+    assert raised.value.reason_for_files == raised.value.reason

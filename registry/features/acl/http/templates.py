@@ -9,7 +9,7 @@ from registry.acl.templates import TEMPLATES, render_template, template_error
 from registry.api_objects.base import ApiObject
 from registry.features.acl.http.common import AclRoutes
 from registry.features.acl.http.objects import PolicyObject, synthetic_policy_object
-from registry.http.api import ApiRequest
+from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import ErrorResponse, argument
 from registry.http.requests.bodies import UNDECODABLE, decode_json, json_body, json_bytes
 from registry.http.schemas.body_readers import BodyError, fields_of, object_schema, read_fields
@@ -84,5 +84,5 @@ async def preview_template(request: ApiRequest) -> PolicyObject:
         raise UNDECODABLE.error(error) from None
     policy = TemplatedPolicy(name, variables)
     if reason := template_error(policy):
-        raise _INVALID.error(reason.removeprefix("validation error for templated policy "))
+        raise HttpError(_INVALID.status, f"Bad request: {reason}")
     return synthetic_policy_object(render_template(policy))
