@@ -56,6 +56,12 @@ class NotFound(Rejected):
     """The named thing does not exist."""
 
 
+class UnknownMethod(Rejected):
+    """A server has no handler for a call: it lacks the feature, or runs an older version."""
+
+    CODE = "unknown-method"  # in the header `X-Registry-Error`
+
+
 class Permission(NamedTuple):
     """One permission that a request needs. `name` is "" for a resource without names."""
 
@@ -122,6 +128,14 @@ class OperationsDenied(PermissionDenied):
 
 class InvalidRules(Rejected):
     """A text of ACL rules cannot be used."""
+
+
+class UnreadableRules(InvalidRules):
+    """A text of ACL rules has a wrong syntax."""
+
+    def __init__(self, reason: str) -> None:
+        self.reason = reason
+        super().__init__(f"Failed to parse ACL rules: {reason}")
 
 
 class HclError(Rejected):
@@ -194,6 +208,15 @@ class NotServing(NoLeader):
             "this server does not answer, because its data may be wrong or outdated; its log and "
             "GET /v1/operator/log name the cause and the remedy"
         )
+
+
+class ServersFrozen(NoLeader):
+    """An operator has stopped the writes. Nothing was done."""
+
+    REASON = "an operator has frozen these servers; see `registry status`"
+
+    def __init__(self) -> None:
+        super().__init__(self.REASON)
 
 
 class EngineUnavailable(Unavailable):

@@ -8,7 +8,7 @@ from typing import Any
 
 from registry.acl.rules import NAMED, named_blocks, read_document
 from registry.characters import fold
-from registry.errors import InvalidRules
+from registry.errors import InvalidRules, UnreadableRules
 from registry.values.text.hcl import quote_hcl, top_level_parts
 
 
@@ -23,8 +23,8 @@ def translate_rules(text: str) -> str:
             "\n".join([*comments, "\n\n".join(_translated(member))]).rstrip()
             for comments, member in top_level_parts(text)
         ]
-    except InvalidRules as error:
-        raise InvalidRules(str(error).replace("ACL rules", "rules", 1)) from None
+    except UnreadableRules as error:
+        raise InvalidRules(f"Failed to parse rules: {error.reason}") from None
     return "\n\n".join(parts)
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from registry.characters import fold, is_matched_by_python
 from registry.enums import OpenEnum, Resource, is_one_of
-from registry.errors import HclError, InvalidRules
+from registry.errors import HclError, InvalidRules, UnreadableRules
 from registry.values.sizes import limits
 from registry.values.text.hcl import HclReader, quote_hcl
 from registry.values.text.quote import quote
@@ -95,11 +95,11 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
 def read_document(text: str) -> dict[str, Any]:
     """Parse a rule text into a dict, without validating the rules. Raises `InvalidRules`."""
     if len(text) > RULES_LENGTH_MAX:
-        raise _unreadable(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
+        raise UnreadableRules(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
     try:
         return HclReader(text, joins_lists=True).read()
     except HclError as error:
-        raise _unreadable(str(error)) from None
+        raise UnreadableRules(str(error)) from None
 
 
 def rules_error(text: str, policy: str = "") -> str | None:
@@ -127,7 +127,7 @@ def named_blocks(word: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:
 def _blocks(word: str, value: Any) -> list[dict[str, Any]]:
     blocks = value if isinstance(value, list) else [value]
     if not all(isinstance(block, dict) for block in blocks):
-        raise _unreadable(f'expected a block such as {word} "name" {{ policy = "read" }}')
+        raise UnreadableRules(f'expected a block such as {word} "name" {{ policy = "read" }}')
     return blocks
 
 
@@ -145,14 +145,10 @@ def _levels(
 
 def _level(value: Any, resource: Resource, word: str, name: str | None = None) -> RuleLevel:
     if not isinstance(value, str):
-        raise _unreadable(f'the level of {word} must be a string such as "read"')
+        raise UnreadableRules(f'the level of {word} must be a string such as "read"')
     levels = _LEVELS.get(resource, _USUAL_LEVELS)
     level = fold(value)
     if not is_one_of(level, levels):
         remedy = "" if name is None else f" for {quote(name)}: use one of {', '.join(levels)}"
         raise InvalidRules(f"Invalid {word} policy: {quote(value)}{remedy}")
     return level
-
-
-def _unreadable(reason: str) -> InvalidRules:
-    return InvalidRules(f"Failed to parse ACL rules: {reason}")

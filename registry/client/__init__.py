@@ -43,6 +43,7 @@ EVENTS_TIMEOUT_S = 60
 RETRY_S = 10.0
 
 _DENIED = "x-registry-denied"
+_ERROR = "x-registry-error"
 _FILTERED = "x-consul-results-filtered-by-acls"
 _MAYBE_FILTERED = "x-registry-results-may-be-filtered"
 
@@ -53,16 +54,23 @@ class ApiError(Rejected):
     If the token lacks a permission, `denial` explains it in JSON (access-control.md).
     """
 
-    def __init__(self, status: int, text: str, denial: str = "") -> None:
+    def __init__(self, status: int, text: str, headers: Mapping[str, str] | None = None) -> None:
         self.status = status
         self.text = text
-        self.denial = denial
+        self.headers = headers or {}  # names in lower case
+        self.denial = self.headers.get(_DENIED, "")
+        self.api_code = self.headers.get(_ERROR, "")
         super().__init__(f"Unexpected response code: {status} ({text})")
 
     @property
     def is_transient(self) -> bool:
         """Whether the same request may succeed a moment later."""
         return self.status >= 500 or self.status == 429
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether the cluster has no leader. Consul's API says so only by this text."""
+        return self.status >= 500 and "No cluster leader" in self.text
 
 
 class Response:
@@ -171,7 +179,7 @@ class Client:
                 break
             time.sleep(pause_s)
         if response.status not in accept:
-            raise ApiError(response.status, response.text, response.headers.get(_DENIED, ""))
+            raise ApiError(response.status, response.text, response.headers)
         if self._on_incomplete is not None and response.incomplete:
             self._on_incomplete(response.incomplete)
         return response
@@ -188,7 +196,7 @@ class Client:
         with self._connector.send("GET", self._target("GET", path, parameters), timeout) as raw:
             if raw.status != 200:
                 text = raw.read().decode("utf-8", "replace")
-                raise ApiError(raw.status, text, raw.getheader(_DENIED, ""))
+                raise ApiError(raw.status, text, {k.lower(): v for k, v in raw.getheaders()})
             while chunk := raw.read1(chunk_bytes):
                 yield chunk
 

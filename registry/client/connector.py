@@ -33,7 +33,9 @@ def environment(name: str, environ: Mapping[str, str] = os.environ) -> str:
 class AgentUnreachable(Unavailable):
     """The connection to the agent failed or broke; `reason` comes from the operating system."""
 
-    def __init__(self, method: str, url: str, reason: str) -> None:
+    def __init__(self, method: str, url: str, reason: str, *, refused: bool = False) -> None:
+        """`refused`: the host answered, but no program listens at the address."""
+        self.refused = refused
         self.url = url
         self.reason = reason
         super().__init__(f'{method.capitalize()} "{url}": {reason}')
@@ -101,7 +103,8 @@ class Connector:
             reason += "; `registry rotate certificates` renews the certificates of `registry init`"
         # In error messages, a Unix socket's path takes the place of the host.
         url = f"http://{quote(self._unix, safe='')}" if self._unix else self.url
-        return AgentUnreachable(method, url + target, reason)
+        refused = isinstance(error, ConnectionRefusedError)
+        return AgentUnreachable(method, url + target, reason, refused=refused)
 
 
 def _parse_address(address: str) -> tuple[str, str]:

@@ -31,6 +31,7 @@ from registry.errors import (
     RegistryError,
     Rejected,
     RemoteProtocolError,
+    UnknownMethod,
     WaitedTooLong,
 )
 from registry.rpc import stream
@@ -170,9 +171,9 @@ class RpcServer:
         if caller.is_applicant and method not in self.settings.applicant_methods:
             raise Rejected("a caller without a certificate can only ask for one")
 
-    def unknown_method(self, method: str) -> Rejected:
+    def unknown_method(self, method: str) -> UnknownMethod:
         """Return the error for a method without a handler."""
-        return Rejected(
+        return UnknownMethod(
             f"unknown RPC method {method!r} on server {self.hello.node}: "
             "its plugins.disable has the feature, or it runs an older version"
         )

@@ -17,7 +17,7 @@ import msgspec
 
 from registry.calls.base import Call, LeaderCall
 from registry.calls.state import CommandCall, QueryCall
-from registry.errors import NoLeader, NotLeader, OutcomeUnknown, TokenNotFound
+from registry.errors import NotLeader, OutcomeUnknown, ServersFrozen, TokenNotFound
 from registry.server.consensus import Consensus
 from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.writing.pipeline import WritePipeline
@@ -28,7 +28,7 @@ from registry.state.base import (
     ReadResult,
     Refused,
 )
-from registry.state.freeze import FREEZE_TOPIC, FROZEN, Freeze
+from registry.state.freeze import FREEZE_TOPIC, Freeze
 from registry.state.limits import validate_command
 from registry.state.machine import StateMachine
 
@@ -70,8 +70,8 @@ class WriteRouter(msgspec.Struct, frozen=True):
                 if not command.repeatable:
                     raise
             return await self._on_leader(command, token)
-        except NoLeader as error:
-            if FROZEN.reason not in str(error) or before.stage == "handed-over":
+        except ServersFrozen:
+            if before.stage == "handed-over":
                 raise
         await self._hold_while_frozen(before)
         return await self._on_leader(command, token)

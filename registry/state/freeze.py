@@ -15,6 +15,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from registry.errors import ServersFrozen
 from registry.state.acl.declarations import needs, unfiltered
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.invariants import single_row
@@ -28,7 +29,7 @@ Stage = Literal["none", "frozen", "handed-over"]
 FREEZE_TOPIC: Final = table_topic("freeze")
 
 #: The result of every command except `SetFreeze` while the state is frozen.
-FROZEN: Final = Refused("an operator has frozen these servers; see `registry status`")
+FROZEN: Final = Refused(ServersFrozen.REASON)
 
 CHANGED: Final = Refused("the freeze has changed", "conflict")
 

@@ -76,6 +76,7 @@ class Stub:
     def __init__(self) -> None:
         self.answers: dict[str, StubAnswer | Callable[[StubRequest], StubAnswer]] = {}
         self.requests: list[StubRequest] = []
+        self.headers: dict[str, str] = {}  # of every answer
         stub = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -93,6 +94,8 @@ class Stub:
                 status, answer = found(request) if callable(found) else found
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(answer)))
+                for name, value in stub.headers.items():
+                    self.send_header(name, value)
                 self.end_headers()
                 self.wfile.write(answer)
 

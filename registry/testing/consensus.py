@@ -23,7 +23,7 @@ from registry.calls.cluster import (
 from registry.calls.dumps import DumpCall
 from registry.calls.self_checks import Findings
 from registry.calls.upgrades import UpgradePlan, UpgradePlanCall
-from registry.errors import Rejected
+from registry.errors import Rejected, UnknownMethod
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
@@ -121,7 +121,7 @@ class InstantBackend:
 
     async def ask(self, call: Call[T], token: str = "") -> T:
         if type(call) not in self.answers:  # like a server without the feature
-            raise Rejected(f"unknown RPC method {call.method!r}")
+            raise UnknownMethod(f"unknown RPC method {call.method!r}")
         answer: T = self.answers[type(call)](call)
         return answer
 

@@ -27,8 +27,9 @@ from registry.values.fields.bounds import TimeMs
 #: clients treat the drain as maintenance mode.
 DRAIN_PREFIX: Final = SERVICE_MAINTENANCE_PREFIX + "_drain:"
 
-#: If an error ends with this text, the command line and the web UI offer to force the change.
-FORCE_HINT: Final = "; repeat it with force"
+#: Names the services that a refused drain would leave without a healthy instance, percent-encoded.
+#: The command line and the web UI then offer to force the drain.
+ENDANGERED_HEADER: Final = "X-Registry-Endangered"
 
 #: Spring's load balancer reads the weight only from this key of the metadata.
 _WEIGHT_KEY: Final = "weight"

@@ -78,7 +78,7 @@ class AclObjectKind:
             answer = call.client.get(path, accept=(200, 404))
             if answer.status == 200:
                 return dict(answer.json())
-        if "plugins.disable" in answer.text:  # the endpoint is missing, not the object
+        if answer.headers.get("x-registry-error") == "feature-off":
             raise CommandError(f'Error reading {self.noun} "{key}": {answer.text}')
         label = "name" if by_name or self.id_field == "Name" else "ID"
         raise CommandError(f'{self.noun.capitalize()} not found with {label} "{key}"')

@@ -20,7 +20,7 @@ from registry.cli.command import FORMAT, CommandError, Invocation, command, dura
 from registry.cli.output import print_json, table
 from registry.cli.responses import decode
 from registry.client import ApiError, Response
-from registry.errors import NotServing, RegistryError
+from registry.errors import RegistryError
 from registry.values.text.goflags import Flag, boolean, switch, unsigned
 
 NO_CLIENT = "Error initializing client"
@@ -216,7 +216,7 @@ def take_over(call: Invocation) -> int:
         except ApiError as error:
             # Name the token that is needed. A server that is not serving a cluster cannot look up
             # tokens, so it denies even a management token.
-            if error.status == 403 or str(NotServing()) in error.text:
+            if error.status == 403 or error.is_leaderless:
                 raise CommandError(
                     "Error taking over: the server does not accept this token. Without a cluster "
                     "it knows only its acl.tokens.agent_recovery: pass that as -token. If it has "

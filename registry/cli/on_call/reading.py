@@ -12,6 +12,7 @@ from registry.cli.command import CommandError, Invocation
 from registry.cli.on_call.screen import plain, span
 from registry.cli.output import print_json, warn
 from registry.client import ApiError, Client, Response
+from registry.errors import UnknownMethod
 
 #: Exit statuses besides 0, and 1 for an error.
 OUTAGE, DEGRADED = 2, 3
@@ -72,7 +73,7 @@ class Reader:
             asked = {**(parameters or {}), "stale": not self.leader}
             answer = self._client.get(path, asked, timeout=TIMEOUT_S)
         except ApiError as error:
-            if not self.leader or "No cluster leader" not in error.text:
+            if not self.leader or not error.is_leaderless:
                 raise
             self.leader = ""
             return self.get(path, parameters)
@@ -155,7 +156,8 @@ def refusal_text(error: ApiError) -> str:
         return "the token lacks the permission"
     if error.status == 404:
         return "the feature is turned off"
-    if " is too old for " in error.text or "unknown RPC method" in error.text:
+    # The only conflict of a read is `ServerTooOld`.
+    if error.status == 409 or error.api_code == UnknownMethod.CODE:
         return "a server is too old"
     return ""
 

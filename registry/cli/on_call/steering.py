@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
+from urllib.parse import unquote
 
 from msgspec.structs import astuple
 
@@ -36,7 +37,7 @@ from registry.cli.output import warn
 from registry.cli.responses import decode
 from registry.client import ApiError
 from registry.values.catalog import fold
-from registry.values.steering import FORCE_HINT, Target
+from registry.values.steering import ENDANGERED_HEADER, Target
 from registry.values.text.goflags import Flag, switch, unsigned
 
 #: The tolerance for deciding whether a new drain ends earlier than the existing one. The existing
@@ -115,9 +116,9 @@ def _put_drain(call: Invocation, target: Target) -> DrainOutcomeObject:
     try:
         return put(force=call["force"])
     except ApiError as error:
-        if not error.text.endswith(FORCE_HINT):
+        if (names := error.headers.get(ENDANGERED_HEADER.lower())) is None:
             raise
-        _confirm(error.text[0].upper() + error.text[1:].removesuffix(FORCE_HINT))
+        _confirm(f"This would leave no healthy instance of: {unquote(names)}")
     return put(force=True)
 
 

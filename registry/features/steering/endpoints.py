@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
+from urllib.parse import quote
 
 from msgspec.structs import asdict
 
@@ -41,13 +42,15 @@ from registry.http.schemas.body_readers import (
     read_body,
     text,
 )
-from registry.values.steering import Target
+from registry.values.steering import ENDANGERED_HEADER, Target
 from registry.values.text.durations import SECOND
 from registry.values.text.times import time_text
 
 routes = Routes(is_namespaced=True)
 
 DRAINS_PATH: Final = "/v1/drains"
+#: Proxies reject a response whose headers exceed a few kilobytes.
+_NAMES_BYTES_MAX: Final = 1000
 _WEIGHTS_PATH: Final = "/v1/weights"
 
 
@@ -101,7 +104,8 @@ async def drain(request: ApiRequest) -> DrainOutcomeObject:
 
     The target is a `Node`, a `Zone` or a `Service`; a service may be narrowed by `Zone`, or by
     `Node` and `ServiceID`. This replaces the drain of that target, but a drain with a `Label` never
-    replaces an unlabelled drain. The drain ends after `TTL`, or else at `ExpiresAt`.
+    replaces an unlabelled drain. The drain ends after `TTL`, or else at `ExpiresAt`. If it is
+    refused for lack of `force`, the header `X-Registry-Endangered` names the services.
     """
     given = await read_body(request, _DRAIN_FIELDS, "Drain")
     if (ttl_ns := given.get("ttl", 0)) and ttl_ns < SECOND:  # a bare number is nanoseconds
@@ -116,7 +120,8 @@ async def drain(request: ApiRequest) -> DrainOutcomeObject:
     )
     outcome = await write(request, with_origin(request, command))
     if refused := outcome.refusal:
-        raise to_error(refused)
+        names = outcome.endangered_names.encode()[:_NAMES_BYTES_MAX].decode(errors="ignore")
+        raise to_error(refused, [(ENDANGERED_HEADER, quote(names))])
     return DrainOutcomeObject.of(outcome)
 
 

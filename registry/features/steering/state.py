@@ -62,7 +62,7 @@ from registry.values.catalog import (
 from registry.values.fields.bounds import TimeMs
 from registry.values.health.traffic import locality_of
 from registry.values.leases import leased_service
-from registry.values.steering import FORCE_HINT, Drain, Target, adjustment_of, is_drain
+from registry.values.steering import Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
 
 Row = TypeVar("Row", bound=StoredDrain | StoredWeight)
@@ -144,12 +144,15 @@ class DrainOutcome(msgspec.Struct, frozen=True):
     endangered: tuple[str, ...] = ()
 
     @property
+    def endangered_names(self) -> str:
+        return first_few(self.endangered, _NAMED_MAX)
+
+    @property
     def refusal(self) -> Refused | None:
         if not self.endangered:
             return None
-        names = first_few(self.endangered, _NAMED_MAX)
-        text = f"this would leave no healthy instance of: {names}{FORCE_HINT}"
-        return Refused(text, "conflict")
+        text = f"this would leave no healthy instance of: {self.endangered_names}"
+        return Refused(f"{text}; repeat it with force", "conflict")
 
 
 class SetDrain(TargetCommand[DrainOutcome], tag="drain-set", frozen=True, kw_only=True):

@@ -58,7 +58,7 @@ from registry.http.reads import NOTHING_READ
 from registry.http.requests.params import PRETTY, STALE
 from registry.http.requests.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.requests.targets import TARGET_HEADERS, resolve
-from registry.http.responses.errors import to_response
+from registry.http.responses.errors import ERROR_HEADER, to_response
 from registry.http.responses.formatting import accepts_gzip, encode_head, format_body
 from registry.http.subjects import Subject, Subjects
 from registry.membership.addresses import format_address
@@ -305,7 +305,9 @@ class RequestPipeline:
             return redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
         if names := ", ".join(self.agent.plugins.disabled_features()):
             text = f"Unknown path. This agent's plugins.disable turns off these features: {names}"
-            return text_response(text, 404)
+            response = text_response(text, 404)
+            response.headers.append((ERROR_HEADER, "feature-off"))
+            return response
         return text_response("Invalid URL path: not a recognized HTTP API endpoint", 404)
 
     @contextmanager

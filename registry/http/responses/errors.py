@@ -46,6 +46,8 @@ ERROR_STATUS: tuple[tuple[type[errors.RegistryError], int], ...] = (
 
 NO_LEADER = "No cluster leader"
 
+#: The header that tells a program what an error is, where the status does not.
+ERROR_HEADER = "X-Registry-Error"
 #: The header that explains a denial. Unlike the body, it also names the rule and its policy.
 DENIED_HEADER = "X-Registry-Denied"
 #: Proxies reject a response whose headers exceed a few kilobytes.
@@ -67,6 +69,8 @@ def accepted(result: T | Refused) -> T:
 def to_response(error: Exception) -> ApiResponse:
     """Return the response for an exception. Log unexpected exceptions with traceback."""
     response = _unexplained_response(error)
+    if isinstance(error, errors.UnknownMethod):
+        response.headers.append((ERROR_HEADER, error.CODE))
     response.headers += denial_headers(error) or denial_headers(error.__cause__)
     return response
 

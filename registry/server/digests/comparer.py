@@ -14,7 +14,14 @@ from typing import Final
 import msgspec
 
 from registry.calls.base import CallHandlers
-from registry.errors import NoLeader, NotLeader, RegistryError, Rejected, StorageError, Unavailable
+from registry.errors import (
+    NotLeader,
+    RegistryError,
+    Rejected,
+    ServersFrozen,
+    StorageError,
+    Unavailable,
+)
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.supervisor import note_success
 from registry.runtime.tasks import is_set_within
@@ -42,7 +49,7 @@ from registry.server.digests.verdicts import (
 )
 from registry.server.peers.peers import Peers
 from registry.state.digest import MARK
-from registry.state.freeze import FROZEN, freeze_of
+from registry.state.freeze import freeze_of
 from registry.storage.keys import AGENT, encode_parts
 from registry.storage.store import Batch, Store
 
@@ -142,7 +149,7 @@ class Comparer:
         if not self.consensus.is_leader:
             raise NotLeader(self.consensus.leader_id)
         if freeze_of(self.store).is_on:
-            raise NoLeader(FROZEN.reason)  # no comparison runs while the state is frozen
+            raise ServersFrozen()  # no comparison runs while the state is frozen
 
     # The leader's task
 

@@ -19,7 +19,15 @@ from registry.acl.filtering import Filtered, FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.calls.syncs import OWN_CHECKS_WAIT_S
 from registry.enums import ReadMode
-from registry.errors import CatalogCold, NoLeader, NotLeader, RegistryError, StorageError, TooLarge
+from registry.errors import (
+    CatalogCold,
+    NoLeader,
+    NotLeader,
+    RegistryError,
+    ServersFrozen,
+    StorageError,
+    TooLarge,
+)
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
@@ -40,7 +48,7 @@ from registry.state.base import LAG_S, Listing, Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import WARM_TOPIC, get_node, shows_checks, shows_many_nodes
-from registry.state.freeze import FROZEN, GetFreeze
+from registry.state.freeze import GetFreeze
 from registry.state.kv import KvGet, known_index
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
@@ -288,7 +296,7 @@ class Reads:
             if mode == "consistent" or not self._is_current(options):
                 mode = await self.admit(options)
             if self._is_handed_over(options) and not _is_for_thawing(query, options):
-                raise NoLeader(FROZEN.reason)
+                raise ServersFrozen()
             if mode == "consistent" and not options.min_index:
                 await continue_in_turn(query)
             if access is not None and access.needs_preparation(token):

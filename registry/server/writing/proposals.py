@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
-from registry.errors import NoLeader, ServerTooOld
+from registry.errors import NoLeader, ServersFrozen, ServerTooOld
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.clocks import LeaderClock
 from registry.server.consensus import Consensus
@@ -87,11 +87,11 @@ class Proposer:
         `checked` are the permissions that were verified for the command (see `Rechecked`).
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
-        needs a higher level. In both cases nothing was proposed. Raises `NoLeader` if frozen.
+        needs a higher level. In both cases nothing was proposed. Raises `ServersFrozen`.
         """
         began_s = time.perf_counter()
         if self._machine.freeze.is_on and type(command) is not SetFreeze:
-            raise NoLeader(FROZEN.reason)  # refuse early, or clients' retries would fill the log
+            raise ServersFrozen()  # refuse early, or clients' retries would fill the log
         if not self._has_oldest_level:
             await self._validate_oldest_level()
         if (need := needed_level(command)).level > 1:
@@ -114,7 +114,7 @@ class Proposer:
         submit = partial(self._submit, stamped, data, weight)
         result = await self._budget.run(len(data), submit, kind=type(command), weight=weight)
         if result is FROZEN:
-            raise NoLeader(FROZEN.reason)
+            raise ServersFrozen()
         has_written.set(True)
         if command.timer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)

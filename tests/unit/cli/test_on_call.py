@@ -319,8 +319,9 @@ def test_status_is_not_green_after_any_failed_read(cli: RunCommand, calm: Stub) 
         ((403, b"Permission denied"), 0, "the token lacks the permission"),
         ((404, b""), 0, "the feature is turned off"),
         ((409, str(ServerTooOld("s1", 4, "x")).encode()), 0, "a server is too old"),
+        ((500, b"'x is too old for y'"), 1, "the read failed: 'x is too old for y'"),
     ],
-    ids=["overload", "token", "agent", "server"],
+    ids=["overload", "token", "agent", "server", "quoted name"],
 )
 def test_status_says_why_a_part_is_not_checked(
     cli: RunCommand, calm: Stub, answer: StubAnswer, status: int, reason: str

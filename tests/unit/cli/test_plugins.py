@@ -153,5 +153,6 @@ def test_a_disabled_plugin_is_shown_as_disabled(cli: RunCommand, stub: Stub) -> 
 
 
 def test_a_disabled_endpoint_is_not_a_missing_object(cli: RunCommand, stub: Stub) -> None:
+    stub.headers["X-Registry-Error"] = "feature-off"
     stub.answer("GET /v1/acl/role/name/a", b"plugins.disable turns off acl", status=404)
     assert cli("acl", "role", "read", "-name=a").err.endswith("plugins.disable turns off acl\n")

@@ -139,6 +139,7 @@ async def test_the_api_says_what_is_disabled() -> None:
         usual = (await agent.http.get("/v1/agent/plugins")).json()
     assert response.status_code == 404
     assert response.text.endswith("plugins.disable turns off these features: dns, queries")
+    assert response.headers["X-Registry-Error"] == "feature-off"
     assert [each["Name"] for each in listed if each["Disabled"]] == ["dns", "queries"]
     assert not any(each["Disabled"] for each in usual)
 

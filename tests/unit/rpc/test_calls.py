@@ -20,8 +20,8 @@ from registry.errors import (
     NotLeader,
     Overloaded,
     RegistryError,
-    Rejected,
     TooLarge,
+    UnknownMethod,
     Unreachable,
 )
 from registry.raft.config import RaftConfig
@@ -153,7 +153,7 @@ async def test_each_call_gets_its_own_answer(connection: Connection) -> None:
         (
             "nothing",
             b"",
-            Rejected,
+            UnknownMethod,
             "unknown RPC method 'nothing' on server server: "
             "its plugins.disable has the feature, or it runs an older version",
         ),

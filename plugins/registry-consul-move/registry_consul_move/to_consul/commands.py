@@ -8,7 +8,7 @@ from functools import partial
 from registry.cli.command import CommandError, fails_as
 from registry.cli.processes import ended_by_signals
 from registry.client import AgentUnreachable, ApiError, Client
-from registry.errors import NoLeader, RegistryError
+from registry.errors import RegistryError
 from registry.values.text.durations import parse_duration
 
 from ..command_line import FORMAT, Flag, Invocation, command
@@ -137,7 +137,7 @@ def _handover(call: Invocation) -> Handover:
                 "go on, or the registry to abort. Otherwise check -http-addr."
             ) from error
         except ApiError as error:
-            if str(NoLeader()) not in error.text:
+            if not error.is_leaderless:
                 raise
             raise CommandError(
                 f"The registry answers at {url}, but has no leader.\nIf Consul runs on another "

@@ -23,6 +23,7 @@ export class ApiError extends Error {
   constructor(
     readonly status: number,
     text: string,
+    readonly headers?: Headers,
   ) {
     super(text);
   }
@@ -157,7 +158,7 @@ async function exchange(method: string, target: string, query: Query, init: Requ
   }
   if (!response.ok) {
     const text = (await response.text()).trim() || response.statusText || String(response.status);
-    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text);
+    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text, response.headers);
     if (caller.token?.secret === headers.get(TOKEN_HEADER) && isAclMissing(problem)) {
       // Only the token's own endpoint in the agent's datacenter proves that it is revoked.
       const isProof = target === OWN_TOKEN && !withDatacenter(target, query)["dc"];

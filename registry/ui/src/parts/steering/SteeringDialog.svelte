@@ -1,12 +1,12 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { send } from "../../lib/api";
+  import { ApiError, send } from "../../lib/api";
   import type { Api } from "../../lib/schema";
   import { say } from "../../lib/toasts.svelte";
   import { t as catalogText } from "../catalog/words";
   import Dialog from "../Dialog.svelte";
   import Notice from "../Notice.svelte";
-  import { DRAINS, FORCE_HINT, maintCommand, TARGET, titleOf, WEIGHTS, type Steering } from "./steering.svelte";
+  import { DRAINS, ENDANGERED_HEADER, maintCommand, TARGET, titleOf, WEIGHTS, type Steering } from "./steering.svelte";
   import { t } from "./words";
 
   /** Drains a target, ends its drain, or sets its weight. The component is created again for each. */
@@ -19,12 +19,13 @@
   let ttl = $state("");
   let weight = $state(oldWeight?.Weight);
   let isRunning = $state(false);
-  let problem = $state("");
+  let refusal = $state.raw<unknown>();
   /** The result of an undrain after which instances stay out. The dialog stays open to show it. */
   let stillOut = $state.raw<Api["UndrainOutcomeObject"]>();
 
   /** The services that would have no healthy instance left. */
-  const endangered = $derived(problem.endsWith(FORCE_HINT) ? problem.slice(problem.indexOf(":") + 2, -FORCE_HINT.length) : "");
+  const endangered = $derived(decodeURIComponent((refusal instanceof ApiError && refusal.headers?.get(ENDANGERED_HEADER)) || ""));
+  const problem = $derived(refusal instanceof Error ? refusal.message : String(refusal ?? ""));
 
   const close = () => (steering.asked = null);
   const query = () => ({
@@ -64,7 +65,7 @@
       steering.reload();
       if (!stillOut) close();
     } catch (failure) {
-      problem = failure instanceof Error ? failure.message : String(failure);
+      refusal = failure;
     }
     isRunning = false;
   }
@@ -83,7 +84,7 @@
       {/each}
     </Notice>
   {:else}
-    <form id="steering" class="stack" oninput={() => (problem = "")} onsubmit={(event) => (event.preventDefault(), run(WRITES[action]))}>
+    <form id="steering" class="stack" oninput={() => (refusal = undefined)} onsubmit={(event) => (event.preventDefault(), run(WRITES[action]))}>
       <div class="two">
         {#if action === "weight"}
           <label class="field">{t("weight")}<input type="number" min="1" max="65535" required bind:value={weight} /></label>

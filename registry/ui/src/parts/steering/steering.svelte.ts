@@ -19,7 +19,7 @@ export type Row = Drain | Weight | Maintenance;
 export type Action = "drain" | "undrain" | "weight";
 
 /** As in `registry/values/steering.py`. */
-export const FORCE_HINT = "; repeat it with force";
+export const ENDANGERED_HEADER = "X-Registry-Endangered";
 const DRAIN_PREFIX = "_service_maintenance:_drain:";
 
 export const DRAINS = "/v1/drains";
