@@ -91,7 +91,7 @@ _NETWORK_S = 1.0
 _MOVES_PER_S = 1000
 
 
-class _Moved(Exception):
+class _ServerSwitched(Exception):
     """Signals that the agent has switched servers, so a blocking read must be sent again."""
 
 
@@ -291,8 +291,10 @@ class ClientBackend:
                 validate_receiver(connection.peer, call.need)
                 sent = call.send(with_token(FairTarget(connection, self._calls), token))
                 answer = self._timeouts.wait(server, sent, limit_s)
-                return await (self._movable(server, answer) if _is_stale_wait(call) else answer)
-            except _Moved:
+                if _is_stale_blocking_read(call):
+                    return await self._unless_server_switched(server, answer)
+                return await answer
+            except _ServerSwitched:
                 continue
             except (RateLimited, WaitedTooLong) as error:
                 self._count("client.rpc.failed")
@@ -326,7 +328,7 @@ class ClientBackend:
             self.server_failed(server)
             failed += 1
 
-    async def _movable(self, server: str, answer: Awaitable[T]) -> T:
+    async def _unless_server_switched(self, server: str, answer: Awaitable[T]) -> T:
         waits = self._stale_waits.setdefault(server, {})
         try:
             async with asyncio.timeout(None) as wait:
@@ -335,7 +337,7 @@ class ClientBackend:
                 return await answer
         except TimeoutError:
             if wait.expired():
-                raise _Moved from None
+                raise _ServerSwitched from None
             raise
         finally:
             del waits[wait]
@@ -387,7 +389,7 @@ class ClientBackend:
         self._changed = asyncio.Event()
 
 
-def _is_stale_wait(call: Call[Any]) -> bool:
+def _is_stale_blocking_read(call: Call[Any]) -> bool:
     if not isinstance(call, QueryCall):
         return False
     return call.options.mode == "stale" and bool(call.options.min_index and call.options.wait_ms)

@@ -61,7 +61,7 @@ async def read(
     backend.
     """
     result, source = await read_shared(caller, query, options, is_cached=is_cached)
-    if (source is None and not _shares_calls(query, options)) or type(result.value) is Refused:
+    if (source is None and not _may_coalesce(query, options)) or type(result.value) is Refused:
         return result
     # The caller may be a plugin, which must not get the view's own lists and dictionaries.
     return replace(result, value=await _copy(type(query), result.value))
@@ -86,16 +86,22 @@ async def read_shared(
         return Found(view.result_now(options.mode), source)
 
     async def from_server(options: ReadOptions) -> Found[T]:
-        if not _shares_calls(query, options):
+        if not _may_coalesce(query, options):
             return Found(await caller.read(query, options))
         options = replace(options, min_index=0)
         name = encode_query(query), caller.datacenter, caller.token, options
         return Found(await caller.views.calls.together(name, partial(caller.read, query, options)))
 
-    return await answer(caller, query, options, is_cached, from_view, from_server)
+    return await route_read(caller, query, options, is_cached, from_view, from_server)
 
 
-async def answer(
+def may_use_view(query: Query, options: ReadOptions) -> bool:
+    """Whether a read without `?cached` may use a view. If not, a server always answers it."""
+    policy = query.cache_policy
+    return policy is not None and bool(options.min_index or policy.outlasts_servers)
+
+
+async def route_read(
     caller: Caller,
     query: Query[V],
     options: ReadOptions,
@@ -103,28 +109,45 @@ async def answer(
     from_view: Callable[[View[V], bool], Awaitable[T]],
     from_server: Callable[[ReadOptions], Awaitable[T]],
 ) -> T:
-    """Decide whether a view or a server answers a read, and call `from_view` or `from_server`.
+    """Decide where a read waits and who answers it: a view of this agent, or a server.
 
-    `from_view` is also told whether the read has waited. `from_server` receives the options with
-    the remaining wait time.
+    A wait on a view happens in this call. Then `from_view` gets the view, and whether the read has
+    waited. Otherwise `from_server` gets the options with the remaining wait time, and the read
+    waits at the server (`registry.server.reading.reads`).
     """
-    if query.cache_policy is None:
-        return await from_server(options)
+    is_cached = is_cached and query.cache_policy is not None
+    if is_cached and not caller.is_home and isinstance(query, DiscoveryQuery):
+        return await _from_other_datacenter(caller, query, options, from_view, from_server)
+    if is_cached or _outlasts_servers(query, options):
+        # These reads accept an old result, so they stay on their view even in an outage.
+        return await _from_view_of_any_age(
+            caller, query, options, is_cached, from_view, from_server
+        )
+    if options.min_index and may_use_view(query, options):
+        # A client agent spares the servers this wait, as long as its view is current.
+        found = await wait_while_current(caller, query, options)
+        return await (from_view(found, True) if isinstance(found, View) else from_server(found))
+    return await from_server(options)
+
+
+async def _from_view_of_any_age(
+    caller: Caller,
+    query: Query[V],
+    options: ReadOptions,
+    is_cached: bool,
+    from_view: Callable[[View[V], bool], Awaitable[T]],
+    from_server: Callable[[ReadOptions], Awaitable[T]],
+) -> T:
+    """Open the query's view, and wait on it. A server answers if the view cannot."""
     views = caller.views
     token = caller.token
-    outlasts = not is_cached and _outlasts_servers(query, options)
-    if not (is_cached or outlasts):
-        found = await wait_while_current(caller, query, options) if options.min_index else options
-        return await (from_view(found, True) if isinstance(found, View) else from_server(found))
-    if is_cached and not caller.is_home and isinstance(query, DiscoveryQuery):
-        return await _from_elsewhere(caller, query, options, from_view, from_server)
     if not views.covers(query):
         return await from_server(options)
     if (view := views.find(query, token)) is None:
         if not views.is_cacheable(query, token):
             return await from_server(replace(options, min_position=views.position))
         view = await views.open(query, token)
-    if outlasts and _prefers_leader(view, options):
+    if not is_cached and _prefers_leader(view, options):
         with suppress(Unavailable, TimeoutError):
             return await _ask_leader(views, view, from_server(replace(options, min_index=0)))
         view = await views.open(query, token)  # the token may have been revoked meanwhile
@@ -141,7 +164,7 @@ async def answer(
     return await (from_view(found, has_waited) if isinstance(found, View) else from_server(found))
 
 
-async def _from_elsewhere(
+async def _from_other_datacenter(
     caller: Caller,
     query: Query[V],
     options: ReadOptions,
@@ -165,8 +188,10 @@ async def _from_elsewhere(
 
 
 def _outlasts_servers(query: Query, options: ReadOptions) -> bool:
-    names_no_limit = options.mode != "consistent" and options.max_stale_ms is None
-    return query.cache_policy is not None and query.cache_policy.outlasts_servers and names_no_limit
+    accepts_any_age = options.mode != "consistent" and options.max_stale_ms is None
+    return (
+        query.cache_policy is not None and query.cache_policy.outlasts_servers and accepts_any_age
+    )
 
 
 def _prefers_leader(view: View, options: ReadOptions) -> bool:
@@ -204,7 +229,7 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
     return found
 
 
-def _shares_calls(query: Query, options: ReadOptions) -> bool:
+def _may_coalesce(query: Query, options: ReadOptions) -> bool:
     """Whether identical reads in one loop iteration may share an RPC, as in a mass start."""
     is_alone = options.takes_pages or (options.min_index and options.wait_ms)
     return query.cache_policy is not None and query.cache_policy.outlasts_servers and not is_alone
@@ -260,7 +285,7 @@ def with_age(result: ReadResult[T], age_s: float | None) -> ReadResult[T]:
     return replace(result, known_leader=False, last_contact_ms=age_ms)
 
 
-async def unless_away(first: ReadResult, further: Awaitable[T]) -> T | None:
+async def unless_outage(first: ReadResult, further: Awaitable[T]) -> T | None:
     """Await the optional read `further`, which adds detail to the result `first`.
 
     If `first` shows an outage, wait only briefly, and return None without an answer.

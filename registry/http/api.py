@@ -60,7 +60,7 @@ encode_json = msgspec.json.Encoder().encode
 
 
 class Responder(Protocol):
-    """Runs a request's query and renders the response. The response cache implements this."""
+    """Runs a request's query and renders the response. `ReadResponder` implements this."""
 
     def __call__(
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]

@@ -105,8 +105,8 @@ async def respond(
     unreachable datacenter has index headers (see `refused_read`).
     """
     if isinstance(render, JsonList):
-        fits = await valid_filter(request, render.kind)
-        render = partial(list_response, query, render.show, fits)
+        row_filter = await valid_filter(request, render.kind)
+        render = partial(list_response, query, render.show, row_filter)
         takes_pages = True
     options = request.options
     if takes_pages:
@@ -176,28 +176,30 @@ def refused_read(error: HttpError) -> HttpError:
     return HttpError(error.status, error.text, NOTHING_READ)
 
 
-def read_response(query: Query, meta: ReadResult, value: T) -> ReadResponse[T]:
+def read_response(query: Query, result: ReadResult, value: T) -> ReadResponse[T]:
     """Return `value` as JSON with all headers of a read."""
-    headers = index_headers(meta)
+    headers = index_headers(result)
     if query.tells_consistency:
-        headers.append(("X-Consul-Effective-Consistency", CONSISTENCY_NAMES[meta.mode]))
+        headers.append(("X-Consul-Effective-Consistency", CONSISTENCY_NAMES[result.mode]))
     return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
 async def list_response(
     query: Query,
     show: Callable[[Row], T],
-    fits: CompiledFilter | None,
-    meta: ReadResult[list[Row] | Pages[Row] | Refused],
+    row_filter: CompiledFilter | None,
+    result: ReadResult[list[Row] | Pages[Row] | Refused],
 ) -> ReadResponse[list[T]]:
-    if isinstance(meta.value, Refused):
-        raise to_error(meta.value, index_headers(meta))
-    response = read_response(query, meta, list[T]())
-    rows = meta.value
-    if fits is not None and fits.is_costly and isinstance(rows, list):
-        rows = await matching(fits, rows, show)
-        fits = None
-    await set_list(response, rows, show, None if fits is None else partial(matches, fits))
+    if isinstance(result.value, Refused):
+        raise to_error(result.value, index_headers(result))
+    response = read_response(query, result, list[T]())
+    rows = result.value
+    if row_filter is not None and row_filter.is_costly and isinstance(rows, list):
+        rows = await matching(row_filter, rows, show)
+        row_filter = None
+    await set_list(
+        response, rows, show, None if row_filter is None else partial(matches, row_filter)
+    )
     return response
 
 
@@ -227,30 +229,37 @@ async def filter_of(request: ApiRequest, kind: type) -> CompiledFilter | None:
     return compiled
 
 
-def matches(fits: CompiledFilter | None, shown: object) -> bool:
+def matches(row_filter: CompiledFilter | None, shown: object) -> bool:
     """Whether an API object matches the filter, if there is one. For threads; see `matching`."""
-    return fits is None or fits(msgspec.to_builtins(shown))
+    return row_filter is None or row_filter(msgspec.to_builtins(shown))
 
 
 async def matching(
-    fits: CompiledFilter | None, rows: Iterable[T], show: Callable[[T], object] = lambda row: row
+    row_filter: CompiledFilter | None,
+    rows: Iterable[T],
+    show: Callable[[T], object] = lambda row: row,
 ) -> list[T]:
     """Return the rows whose API objects match the filter, without blocking the event loop.
 
     Raises `TooLarge` if a text is too long for a regular expression of the filter.
     """
     listed = list(rows)
-    if fits is None or not listed:
+    if row_filter is None or not listed:
         return listed
 
     def in_thread(throttle: Throttle) -> list[T]:
         paced = throttle.through(listed, items_per_look=1)
-        return [row for row in paced if matches(fits, show(row))]
+        return [row for row in paced if matches(row_filter, show(row))]
 
     async def on_loop(listed: list[T]) -> list[T]:
-        return [row async for some in in_slices(listed) for row in some if matches(fits, show(row))]
+        return [
+            row
+            async for some in in_slices(listed)
+            for row in some
+            if matches(row_filter, show(row))
+        ]
 
-    return await (in_background(in_thread) if fits.is_costly else in_turn(on_loop, listed))
+    return await (in_background(in_thread) if row_filter.is_costly else in_turn(on_loop, listed))
 
 
 def node_meta(request: ApiRequest) -> dict[str, str]:

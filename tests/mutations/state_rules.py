@@ -82,7 +82,7 @@ STATE_RULES = {
     ),
     "wait-first-long": Rule(
         "a blocking read misses the changes that come while its long query runs",
-        [(Reads._block, "has_slept = True", "has_slept = True; waiter.event.clear()")],
+        [(Reads._read_blocking, "has_slept = True", "has_slept = True; waiter.event.clear()")],
         "server/test_long_reads.py::test_a_change_during_a_long_read_wakes_it",
     ),
     "tombstone": Rule(
@@ -193,7 +193,7 @@ STATE_RULES = {
         "a blocking read yields after it has read, and registers only then",
         [
             (
-                Reads._block,
+                Reads._read_blocking,
                 "has_slept = True",
                 "has_slept = True; await asyncio.sleep(0.002); waiter.event.clear()",
             )
@@ -202,7 +202,7 @@ STATE_RULES = {
     ),
     "deposed-reader": Rule(
         "a blocking read sleeps on at a leader that was cut off",
-        [(Reads._block, "(LEADERSHIP,)", "()")],
+        [(Reads._read_blocking, "(LEADERSHIP,)", "()")],
         Seed(1, "--seconds 1 --servers 3 --faults transfer cut_off_server"),
     ),
     "leader-time": Rule(

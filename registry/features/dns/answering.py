@@ -28,7 +28,7 @@ from registry.agent.caller import Caller
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
 from registry.agent.lookups import InstanceLookup, LookupResult, read_for_lookup
-from registry.agent.reading import Found, read, unless_away
+from registry.agent.reading import Found, read, unless_outage
 from registry.agent.views.renderings import FromView, Renderings, Source
 from registry.characters import fold
 from registry.errors import (
@@ -337,7 +337,7 @@ class Answerer:
     async def _read(self, caller: Caller, step: Read, earlier: list[Found]) -> Found:
         asked = read_for_lookup(caller, step.query, self._options)
         if step.is_optional:
-            return await unless_away(earlier[-1].result, asked) or _UNANSWERED
+            return await unless_outage(earlier[-1].result, asked) or _UNANSWERED
         found = await asked
         self._count_stale(found.result)
         is_missing = found.result.value is None and caller.is_home

@@ -77,11 +77,13 @@ async def execute(
         return await (_kept_failover if is_cached else _failover)(caller, first, options, here)
     near = query.near or found.query.service.near
     if near == "_ip" and client:
-        owners = await reading.unless_away(meta, read(caller, FindAddress(address=client), options))
+        owners = await reading.unless_outage(
+            meta, read(caller, FindAddress(address=client), options)
+        )
         if owners and (nodes := owners.result.value.nodes):
             query = replace(query, agent_node=nodes[0])
     if near in ("_agent", "_ip") and query != first:
-        nearest = await reading.unless_away(meta, read(caller, query, options))
+        nearest = await reading.unless_outage(meta, read(caller, query, options))
         if nearest and nearest.result.value:  # its cached result may still be None
             return QueryResult(nearest.result, caller.datacenter)
     return ran

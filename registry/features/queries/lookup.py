@@ -24,7 +24,7 @@ async def find_instances(
         if ran.has_failed:
             raise Unavailable("a failover datacenter of the query does not answer")
         further = read_for_lookup(caller, HasQueriesBelow(name=request.name), options)
-        below = await reading.unless_away(ran.meta, further)
+        below = await reading.unless_outage(ran.meta, further)
         return LookupResult(read=ran.meta, has_names_below=bool(below and below.result.value))
     is_sorted = bool(found.query.service.near) and not ran.failovers
     return LookupResult(

@@ -1,7 +1,6 @@
 """Responses that are encoded once and sent to many clients (`registry/agent/views/DESIGN.md`).
 
-A cached response has the same bytes that the handler would produce now. Start with `responses`,
-which decides how a read is answered. `views` comes before it, and answers from the agent's views.
-`table` stores the responses, `validity` ties them to a server's state, and `groups` lets blocking
-requests wait together.
+Start with `responder`, which takes a read from its handler to a view, the cache or a server.
+`responses` is the cache, `table` stores its responses, and `validity` ties them to a server's
+state. `coalescing` lets identical blocking requests share one read.
 """

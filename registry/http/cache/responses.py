@@ -1,14 +1,13 @@
-"""Answers each read in the cheapest way that gives the same response as its handler.
+"""Caches finished HTTP responses. A cached response has the bytes that its handler would make now.
 
-Which method answers depends on the situation:
+Three methods return a response:
 
-- The response is cached, and the request needs no further checks: `find`, without a handler.
-- The cache key is new: `respond` runs the query and caches nothing.
-- The key was used before: `_current` returns the cached response, or creates it.
-- Another server has to answer: `_current` makes one call for simultaneous identical reads.
-- The read blocks: `_watch` lets identical reads share a `GroupWait`, or the cached response if
-  their index is outdated.
-- A view has the result: `respond_from_view` encodes equal results only once.
+- `find` only looks it up. The pipeline calls it for a request that needs no further checks.
+- `get_or_read` runs the query if no valid response is cached. If another server has to answer, it
+  caches nothing, but makes one call for simultaneous identical reads.
+- `respond_from_view` encodes the result of a view, and equal results only once.
+
+None of them waits for a change. `registry.http.cache.responder` handles blocking reads.
 
 One object serves one configuration. The pipeline replaces it after a reload, so a request that
 began before cannot leave an outdated response behind.
@@ -16,13 +15,11 @@ began before cannot leave an outdated response behind.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
 from functools import partial
 from typing import Generic, TypeVar
 from weakref import ref
 
 import msgspec
-from msgspec.structs import replace
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
@@ -30,8 +27,7 @@ from registry.agent.views.freshness import Demand
 from registry.agent.views.renderings import FromView
 from registry.agent.views.view import View
 from registry.errors import NotLeader
-from registry.http.api import ApiRequest, ApiResponse, Render, read_and_render
-from registry.http.cache.groups import GroupWait
+from registry.http.api import ApiRequest, ApiResponse, Render
 from registry.http.cache.table import CachedResponse, CacheKey, ResponseTable, cache_key, size_of
 from registry.http.cache.validity import FromState
 from registry.runtime.single_flight import SingleFlight
@@ -40,7 +36,6 @@ from registry.server.reading.cache_validator import (
 )
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
-from registry.values.sizes.bounded_dict import BoundedDict
 
 T = TypeVar("T")
 
@@ -48,11 +43,10 @@ T = TypeVar("T")
 #: has to run. It cannot collide with a real key, because no query string has a space.
 _FROM_VIEW = b" view"
 
-#: How many outdated indexes are remembered. Late watchers arrive soon after a change.
-_OUTDATED_MAX = 256
 
+class CacheableRead(msgspec.Struct, Generic[T], frozen=True):
+    """A read whose response may be cached under `key`."""
 
-class _Read(msgspec.Struct, Generic[T], frozen=True):
     request: ApiRequest
     query: Query[T]
     render: Render[T]
@@ -67,11 +61,6 @@ class ResponseCache:
         self._validator = agent.replica.cache_validator
         self._table = ResponseTable(agent.config.performance.response_cache_mb << 20)
         self._shared = SingleFlight()
-        #: The number of blocking reads for each cache key and index.
-        self._watchers: dict[tuple[CacheKey, int], int] = {}
-        #: Hashes of the cache key and index of blocking reads that have received a newer result.
-        #: This is only a hint: each read still compares its index with the current result.
-        self._outdated = BoundedDict[int, bool](_OUTDATED_MAX)
         self._misses = 0
         self.keys = self._table.by_key.keys()
         #: Returns the cached response for a key if it is still valid, and marks it as recently
@@ -101,18 +90,19 @@ class ResponseCache:
         metrics.gauge("http.cache.misses", self._misses)
         metrics.gauge("http.cache.hit_rate", hits / (hits + self._misses or 1))
 
-    def respond(
-        self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
-    ) -> Awaitable[ApiResponse]:
-        """Return the rendered result of `query`, from the cache if possible. A `Responder`."""
-        if query.cache_policy is None or request.caller.datacenter != self._datacenter:
-            return read_and_render(request, query, options, render)
-        path, _ = request.raw_target
-        key = cache_key(path, request.query.unblocked, request.token, request.headers)
-        if not options.min_index and self._table.is_first_use(key):
+    def covers(self, request: ApiRequest, query: Query) -> bool:
+        """Whether the response to this query may be cached, and sent to other requests."""
+        return query.cache_policy is not None and request.caller.datacenter == self._datacenter
+
+    def is_first_use(self, key: CacheKey) -> bool:
+        """Record a use of `key`. The first use is a miss, and its response is not worth storing."""
+        if is_first := self._table.is_first_use(key):
             self._misses += 1
-            return read_and_render(request, query, options, render)
-        return self._share(_Read(request, query, render, key), options)
+        return is_first
+
+    def may_store(self, options: ReadOptions) -> bool:
+        """Whether this agent is a server that can answer such a read from its own state."""
+        return self._validator is not None and self._validator.last_contact_ms(options) is not None
 
     async def respond_from_view(
         self, request: ApiRequest, view: View[T], render: Render[T], *, is_hit: bool
@@ -133,8 +123,8 @@ class ResponseCache:
         path, parameters, _, gzip = key
         content = view.digest or id(result.value), result.index, result.filtered
         name = content, result.last_contact_ms, path, parameters, gzip
-        read = _Read(request, view.query, render, key)
-        cached = await self._shared.join(name, partial(_rendered, read, result))
+        read = CacheableRead(request, view.query, render, key)
+        cached = await self._shared.join(name, partial(render_result, read, result))
         entry = self._table.by_key.get(key)
         if not (entry and entry.value is cached) and source.use():
             self._misses += 1
@@ -142,29 +132,25 @@ class ResponseCache:
             self._table.put(key, cached, source, size_of(key, cached.response))
         return cached.response
 
-    async def _share(self, read: _Read[T], options: ReadOptions) -> ApiResponse:
-        answer = self._watch if options.min_index else self._current
-        return (await answer(read, options)).response
-
-    async def _current(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
+    async def get_or_read(self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
         """Return the response to a read that does not block."""
         validator = self._validator
         key = read.key
         if validator is None or validator.last_contact_ms(options) is None:
-            return await self._shared.together(key, lambda: _read_uncached(read, options))
+            return await self._shared.together(key, lambda: read_uncached(read, options))
         if (entry := self._table.by_key.get(key)) is None:
             return await self._read_and_store(read, options)
         if options.mode == "consistent":
             try:
                 await self._shared.together("quorum", lambda: validator.reads.admit(options))
             except NotLeader:
-                return await _read_uncached(read, options)
+                return await read_uncached(read, options)
         if entry.value is None:  # the query is still running for another request: queue behind it
             name = "long", key
             return await self._shared.queued(name, lambda: self._cached_or_read(read, options))
         return await self._cached_or_read(read, options)
 
-    async def _cached_or_read(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
+    async def _cached_or_read(self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
         """Return the cached response if it is valid, otherwise run the query.
 
         For a consistent read, the caller has already had a quorum confirm this leader.
@@ -177,14 +163,14 @@ class ResponseCache:
             return entry.value
         return await self._read_and_store(read, options)
 
-    async def _read_and_store(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
+    async def _read_and_store(self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
         """Run the query, and cache its response if possible."""
         validator = self._validator
         if (
             validator is None
             or (permissions := validator.permissions_of(read.request.token)) is None
         ):
-            return await _read_uncached(read, options)
+            return await read_uncached(read, options)
         self._misses += 1
         index: int | None = validator.machine.applied_index
         entry = self._table.add(read.key, invalidation_topics(read.query, validator.machine.reader))
@@ -197,7 +183,7 @@ class ResponseCache:
                 # The response stays valid until a write touches one of its topics, whatever the
                 # applied index. An empty result does not: it carries the index of its whole table.
                 index = None
-            cached = await _rendered(read, result)
+            cached = await render_result(read, result)
         except BaseException:
             self._table.drop(entry)
             raise
@@ -216,52 +202,14 @@ class ResponseCache:
         self._table.complete(entry, cached, source, size_of(read.key, response))
         return cached
 
-    async def _watch(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
-        """Answer a blocking read. Most queries have one watcher, so the first reads alone. Further
-        identical reads form a group, or share the cached response if they arrive after the
-        change."""
-        name = read.key, options.min_index
-        is_late = self._outdated.get(hash(name)) and self._may_use_cache(options)
-        self._watchers[name] = watchers = self._watchers.get(name, 0) + 1
-        try:
-            if watchers > 1 or is_late:
-                return await self._watch_in_group(read, options)
-            found = await _read_uncached(read, options)
-            if found.index > options.min_index and not found.is_empty:
-                self._outdated[hash(name)] = True
-            return found
-        finally:
-            if left := self._watchers.pop(name) - 1:
-                self._watchers[name] = left
 
-    def _may_use_cache(self, options: ReadOptions) -> bool:
-        return self._validator is not None and self._validator.last_contact_ms(options) is not None
-
-    async def _watch_in_group(self, read: _Read[T], options: ReadOptions) -> CachedResponse:
-        wait = GroupWait(read.request, options, read.key)
-        at_once = replace(options, min_index=0, wait_ms=0)
-        current = await self._current(read, at_once)
-        # As in `registry.state.kv.known_index`.
-        index = current.index if current.modify_index == options.min_index else options.min_index
-        is_newer = current.index > index
-        # Two kinds of reads must block on the server, not in a group. For a locked key, the server
-        # counts the waiting clients. For a list that looks empty, the server keeps blocking if only
-        # keys hidden by ACLs have changed.
-        needs_server = current.is_empty if is_newer else current.is_lock
-        if needs_server:
-            return await _read_uncached(read, options)
-        if is_newer:
-            return current
-        del current
-        news = await wait.for_news(read.query, index, partial(_rendered, read))
-        return news or await self._current(read, at_once)
+async def read_uncached(read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
+    """Run the query on a server, and return its finished response without storing it."""
+    return await render_result(read, await read.request.caller.read(read.query, options))
 
 
-async def _read_uncached(read: _Read[T], options: ReadOptions) -> CachedResponse:
-    return await _rendered(read, await read.request.caller.read(read.query, options))
-
-
-async def _rendered(read: _Read[T], result: ReadResult[T]) -> CachedResponse:
+async def render_result(read: CacheableRead[T], result: ReadResult[T]) -> CachedResponse:
+    """Return the finished response for `result`, with the facts that blocking reads need."""
     value: object = result.value
     is_empty = not value
     is_lock = type(value) is KvEntry and bool(value.session)

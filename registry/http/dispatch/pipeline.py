@@ -39,9 +39,9 @@ from registry.http.api import (
     decode_path,
     text_response,
 )
+from registry.http.cache.responder import ReadResponder
 from registry.http.cache.responses import ResponseCache
 from registry.http.cache.table import cache_key
-from registry.http.cache.views import ViewResponder
 from registry.http.dispatch.allowed_hosts import READING, AllowedHosts
 from registry.http.dispatch.request_metrics import TIMERS_MAX, request_timer
 from registry.http.dispatch.routing import (
@@ -198,7 +198,7 @@ class RequestPipeline:
         self._timer = lru_cache(TIMERS_MAX)(partial(request_timer, agent))
         self.install(router)
         self.configure(agent)
-        agent.acl.tokens.listeners.append(self._renew_cache)
+        agent.acl.tokens.listeners.append(self._reset_cache)
         agent.metrics.collectors.append(self._set_gauges)
 
     def install(self, router: Router) -> None:
@@ -206,7 +206,7 @@ class RequestPipeline:
         self.router = router
         #: The value of `plugins.generation` for which the router was built.
         self.plugin_generation = self.agent.plugins.generation
-        self._renew_cache()
+        self._reset_cache()
 
     def configure(self, agent: AgentFacade) -> None:
         """Apply the agent's configuration. Called again after a reload."""
@@ -229,9 +229,9 @@ class RequestPipeline:
         if config.translate_wan_addrs:
             self._extra_headers.append(("X-Consul-Translate-Addresses", "true"))
         self.waited_too_long = self._with_head(to_response(WaitedTooLong()))
-        self._renew_cache()
+        self._reset_cache()
 
-    def _renew_cache(self) -> None:
+    def _reset_cache(self) -> None:
         """Drop the cached responses: they depend on settings, plugins and the default token."""
         if self._response_cache is not None:
             self._response_cache.close()
@@ -241,7 +241,7 @@ class RequestPipeline:
         limits_reads = config.server and config.limits.request_limits.limits_reads
         if config.performance.response_cache_mb and config.limits.rpc_rate < 0 and not limits_reads:
             self._response_cache = ResponseCache(self.agent)
-        self._responder = ViewResponder(self._response_cache).respond
+        self._responder = ReadResponder(self._response_cache).respond
         self._shared = SingleFlight()  # new reads must not share those with the old settings
 
     def _set_gauges(self, metrics: Metrics) -> None:
@@ -398,7 +398,7 @@ class RequestPipeline:
             # Agents are exempt from `block_endpoints`. Do not cache their responses, or blocked
             # clients would get them from the cache.
             blocked = set()
-            responder = ViewResponder(None).respond
+            responder = ReadResponder(None).respond
         has_subjects = blocked or incoming.declared is not None
         request = ApiRequest(
             caller,

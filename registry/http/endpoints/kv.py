@@ -205,7 +205,7 @@ async def get(request: ApiRequest) -> ApiResponse:
         return redirection("GET", request.headers, raw_path, moved)
     if KEYS.of(request):
         names = KvKeys(prefix=key, separator=separator_of(request))
-        return await _list(request, names, _key_text, request.shows_key, found=not key)
+        return await _list(request, names, _key_text, request.shows_key, allows_empty=not key)
     if RECURSE.of(request):
         request.declare(subjects.of_key(key, is_prefix=True))
         entries = KvList(prefix=key)
@@ -232,33 +232,35 @@ async def exists(request: ApiRequest, key: bytes) -> bool:
         return False
 
 
-async def _entry(request: ApiRequest, key: bytes, meta: ReadResult[KvEntry | None]) -> ApiResponse:
-    entry = meta.value
+async def _entry(
+    request: ApiRequest, key: bytes, result: ReadResult[KvEntry | None]
+) -> ApiResponse:
+    entry = result.value
     if entry is None:
-        return empty_response(404, meta)
+        return empty_response(404, result)
     if RAW.of(request):
         value = entry.value
         content_type = TEXT_TYPE if value else ""  # an empty value has no content type
-        return ApiResponse(200, value, content_type, index_headers(meta) + RAW_HEADERS)
+        return ApiResponse(200, value, content_type, index_headers(result) + RAW_HEADERS)
     body = b"[%b]" % entry_json(key, entry)
-    return ApiResponse(200, body, JSON_TYPE, index_headers(meta), is_json=True)
+    return ApiResponse(200, body, JSON_TYPE, index_headers(result), is_json=True)
 
 
 async def _list(
     request: ApiRequest,
     query: Query[list[Row]],
     show: Callable[[Row], T],
-    fits: Callable[[T], bool] | None = None,
+    is_shown: Callable[[T], bool] | None = None,
     *,
-    found: bool = False,
+    allows_empty: bool = False,
 ) -> ApiResponse:
-    """Return the rows as JSON list. An empty list is a 404 unless `found` is set."""
+    """Return the rows as JSON list. An empty list is a 404 unless `allows_empty` is set."""
 
-    async def render(meta: ReadResult[list[Row] | Pages[Row]]) -> ApiResponse:
-        if not meta.value and not found:
-            return empty_response(404, meta)
-        response = ApiResponse(200, b"", JSON_TYPE, index_headers(meta), is_json=True)
-        await set_list(response, meta.value, show, fits if request.subjects else None)
+    async def render(result: ReadResult[list[Row] | Pages[Row]]) -> ApiResponse:
+        if not result.value and not allows_empty:
+            return empty_response(404, result)
+        response = ApiResponse(200, b"", JSON_TYPE, index_headers(result), is_json=True)
+        await set_list(response, result.value, show, is_shown if request.subjects else None)
         return response
 
     return await respond(request, query, render, takes_pages=True, indexes_errors=False)

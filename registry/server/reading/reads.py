@@ -62,7 +62,7 @@ RESET_WAIT_S = 0.6
 #: Longest pause between two runs of an expensive blocking query (`Query.rest_factor`).
 REST_MAX_S = 3.0
 
-_SHARED = ReadOptions(mode="stale", takes_pages=True)
+_FOR_VIEWS = ReadOptions(mode="stale", takes_pages=True)
 _OF_ONE_NODE = NodeServices, NodeChecks
 
 
@@ -78,7 +78,7 @@ def _needs_leader(options: ReadOptions) -> bool:
     return options.mode != "stale" or (has_limit and options.min_index > 0)
 
 
-def _is_for_thawing(query: Query, options: ReadOptions) -> bool:
+def _is_needed_to_unfreeze(query: Query, options: ReadOptions) -> bool:
     is_plan = type(query) is KvGet and query.key == HANDOVER_KEY.encode()
     return (is_plan and options.mode == "stale") or type(query) in (GetFreeze, ResolveToken)
 
@@ -127,7 +127,7 @@ class Reads:
         catalog = NodeList(machine), CheckLists(machine), ServiceList(machine)
         own_caches = lists, FolderListings(machine), *catalog
         self._caches = {kind: cache for cache in (*own_caches, *caches) for kind in cache.kinds}
-        self._woken = SingleFlight()
+        self._coalesced = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
         #: Publishes the error if the store cannot be read. The server must then stop (R-8).
@@ -154,10 +154,12 @@ class Reads:
             raise error
         if self._access is not None and self._access.key_list_policy:
             query = query.under_key_list_policy()
-        answer = self._block if options.min_index else self._answer
+        answer = self._read_blocking if options.min_index else self._answer
         return answer(query, options, token)
 
-    async def _block(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
+    async def _read_blocking(
+        self, query: Query[T], options: ReadOptions, token: str
+    ) -> ReadResult[T]:
         """Run the query after each change of its topics, until there is a result to return."""
         await self._validate_waiting(query, options, token)
         now_s = asyncio.get_running_loop().time
@@ -167,12 +169,14 @@ class Reads:
         has_slept = False
         # Also wake when leadership changes, because a deposed leader that is cut off sees no more
         # writes that could wake the read.
-        role = (LEADERSHIP,) if _needs_leader(options) or self._is_ahead(options) else ()
+        role = (LEADERSHIP,) if _needs_leader(options) or self._is_client_ahead(options) else ()
         further: tuple[Topic, ...] = ()
         while True:
             topics = (*query.topics(self._machine.reader), *further, *role)
             with self._machine.topics.waiting(topics) as waiter:
-                answer = self._share_answer if has_slept and options.takes_pages else self._answer
+                answer = (
+                    self._answer_coalesced if has_slept and options.takes_pages else self._answer
+                )
                 began = now_s()
                 result = await answer(query, options, token)
                 if self._has_lost_index(options):
@@ -194,13 +198,13 @@ class Reads:
                 # After a timeout, one last round returns the unchanged answer.
                 await self._sleep(query, token, waiter, min(rest_s, deadline - now_s()), wakes_at)
 
-    def _is_ahead(self, options: ReadOptions) -> bool:
+    def _is_client_ahead(self, options: ReadOptions) -> bool:
         """Whether the client's `?index=` is beyond this server's state."""
         return options.min_index > max(self._machine.index, self._machine.index_floor)
 
     def _has_lost_index(self, options: ReadOptions) -> bool:
         """On the leader: whether the caller's index may date from before a loss of data."""
-        if not (self._is_ahead(options) and self._consensus.is_leader):
+        if not (self._is_client_ahead(options) and self._consensus.is_leader):
             return False
         return self._cold is None or self._cold.may_follow_loss()
 
@@ -210,7 +214,7 @@ class Reads:
         Raises `NotLeader` if it is still behind at `lag_ends`, so that the leader answers instead.
         """
         leader_id = self._consensus.leader_id
-        if self._consensus.is_leader or not (leader_id and self._is_ahead(options)):
+        if self._consensus.is_leader or not (leader_id and self._is_client_ahead(options)):
             return math.inf
         if asyncio.get_running_loop().time() >= lag_ends:
             raise NotLeader(leader_id)
@@ -260,12 +264,12 @@ class Reads:
                 await is_set_within(either.event, left_s)
                 await access.prepare_read(query, token)
 
-    async def _share_answer(
+    async def _answer_coalesced(
         self, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T]:
         """Run the query once for all readers that one change has woken, such as many agents."""
         name = encode_query(query), options.mode, options.max_stale_ms, token
-        result = await self._woken.together(name, lambda: self._answer(query, options, token))
+        result = await self._coalesced.together(name, lambda: self._answer(query, options, token))
         if isinstance(result.value, Pages):  # each reader needs a copy: pages are read only once
             return replace(result, value=result.value.copy())
         return result
@@ -275,7 +279,7 @@ class Reads:
     ) -> ReadResult[T]:
         """A stale read with permissions that the caller has checked. Secrets stay encrypted."""
         assert (resolved is None) == (self._access is None), "access control needs permissions"
-        return await self._answer(query, _SHARED, token, resolved)
+        return await self._answer(query, _FOR_VIEWS, token, resolved)
 
     async def _answer(
         self, query: Query[T], options: ReadOptions, token: str, given: ResolvedToken | None = None
@@ -287,7 +291,7 @@ class Reads:
             mode = options.mode
             if mode == "consistent" or not self._is_current(options):
                 mode = await self.admit(options)
-            if self._is_handed_over(options) and not _is_for_thawing(query, options):
+            if self._is_handed_over(options) and not _is_needed_to_unfreeze(query, options):
                 raise NoLeader(FROZEN.reason)
             if mode == "consistent" and not options.min_index:
                 await continue_in_turn(query)
@@ -425,7 +429,7 @@ class Reads:
                     raise CatalogCold
 
     def _waits_while_cold(self, query: Query, options: ReadOptions) -> bool:
-        if options is _SHARED:
+        if options is _FOR_VIEWS:
             return False  # a read for a view, whose subscription does the waiting
         # Agents read their own node in order to refill the catalog, so they must not wait.
         if isinstance(query, _OF_ONE_NODE):
@@ -452,8 +456,8 @@ class Reads:
         if options.mode == "stale":
             if options.min_position and self._machine.index < options.min_position:
                 return False
-            is_blank = not (self._machine.applied_index or self._consensus.is_leader)
-            if is_blank or self._machine.is_restoring:
+            is_empty = not (self._machine.applied_index or self._consensus.is_leader)
+            if is_empty or self._machine.is_restoring:
                 return False  # an empty or half restored state cannot serve even stale reads
             return is_fresh_enough(self._consensus.last_contact_ms(), options)
         return self._consensus.try_lease_read()

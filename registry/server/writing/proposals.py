@@ -97,9 +97,11 @@ class Proposer:
         if (need := needed_level(command)).level > 1:
             await self.admit(command, need)
         if not self._machine.uses_table and has_new_characters(command):
-            if isinstance(settled := await self._settle(command, checked), Refused):
-                return settled
-            command, checked = settled
+            if isinstance(
+                resolved := await self._resolve_new_characters(command, checked), Refused
+            ):
+                return resolved
+            command, checked = resolved
         if (
             isinstance(command, _NODE_COMMANDS)
             and self._consensus.is_leader
@@ -120,7 +122,7 @@ class Proposer:
             self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
 
-    async def _settle(
+    async def _resolve_new_characters(
         self, command: Command[T], checked: set[str] | None
     ) -> tuple[Command[T], set[str] | None] | Refused:
         """Decide about characters that the servers' Pythons may treat differently."""
@@ -158,9 +160,9 @@ class Proposer:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         await self.admit(command, needed_level(command))
         if not self._machine.uses_table and has_new_characters(command):
-            if isinstance(settled := await self._settle(command, None), Refused):
-                return settled
-            command = settled[0]
+            if isinstance(resolved := await self._resolve_new_characters(command, None), Refused):
+                return resolved
+            command = resolved[0]
         command = command.stamped(await self._clock.now_ms())
         self._encode(command, None)  # only to raise the size and range errors of a real write
         machine = self._machine

@@ -15,7 +15,7 @@ from typing import TextIO
 from unittest.mock import patch
 
 from registry.http.api import ApiResponse
-from registry.http.cache.views import ViewResponder
+from registry.http.cache.responder import ReadResponder
 from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
 
 _PATHS = (b"/v1/kv/", b"/v1/catalog/", b"/v1/health/")
@@ -33,7 +33,7 @@ async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: Te
     source = pipeline.agent.replica.cache_validator
     plain = copy(pipeline)
     assert source is not None, "the agent is a server"
-    plain._response_cache, plain._responder = None, ViewResponder(None).respond
+    plain._response_cache, plain._responder = None, ReadResponder(None).respond
     index = source.machine.applied_index
     expected = _bytes_of(await _respond(plain, incoming))
     request = incoming.method, incoming.raw_path, incoming.query, incoming.headers

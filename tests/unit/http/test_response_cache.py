@@ -464,7 +464,7 @@ async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> 
         await first.send(packet)
         await until(lambda: single.reads.blocking == 1)
         with (
-            patch("registry.http.cache.groups.time") as clock,
+            patch("registry.http.cache.coalescing.time") as clock,
             patch.object(SingleFlight, "join", side_effect=TimeoutError) as wait,
         ):
             clock.monotonic.side_effect = [0, 50]

@@ -30,7 +30,7 @@ from registry.features.appconfig.serving.reporting import Outbox, known_node
 from registry.features.appconfig.store.rights import folder_of
 from registry.features.appconfig.store.secrets import ReadSecrets
 from registry.http.api import ApiRequest, ApiResponse
-from registry.http.cache.groups import GroupWait
+from registry.http.cache.coalescing import CoalescedRead
 from registry.http.reads import ask
 from registry.http.subjects import of_key
 from registry.runtime.background import in_background
@@ -133,14 +133,14 @@ async def read_configuration(
     if request.subjects is not None:
         prefixes = [*selection.prefixes, *([folder_of(selection.app)] if form.file else ())]
         request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
-    wait = GroupWait(request, options, form)
+    wait = CoalescedRead(request, options, form)
     query, reading = await renderer.current(request, selection, form, options.min_index)
     while not (wait.is_over or is_news(reading)):
         # Report the fetch before blocking. The client may have got this version from another agent.
         if reports and reading.index == options.min_index:
             _report(request, selection, form, reading)
         render = partial(renderer.for_group, request, query, form)
-        news = await wait.for_news(query, reading.index, render, ends_wait)
+        news = await wait.next_result(query, reading.index, render, ends_wait)
         if news is not None and applies(news):
             reading = news
             break

@@ -15,7 +15,7 @@ from registry.agent.views.view import Views
 from registry.errors import OverLimit
 from registry.features.appconfig.serving import reading
 from registry.features.appconfig.serving.query import ReadSources
-from registry.http.cache.groups import GroupWait
+from registry.http.cache.coalescing import CoalescedRead
 from registry.http.dispatch import pipeline
 from registry.runtime.sandbox import in_sandbox
 from registry.server.reading.cache_validator import CacheValidator
@@ -47,13 +47,13 @@ async def agent(shared_agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> Async
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """The query of each wait that a request has begun."""
     begun: list[object] = []
-    join = GroupWait._join
+    join = CoalescedRead._join
 
-    def noted(wait: GroupWait, query: object, *arguments: Any) -> Any:
+    def noted(wait: CoalescedRead, query: object, *arguments: Any) -> Any:
         begun.append(query)
         return join(wait, query, *arguments)
 
-    monkeypatch.setattr(GroupWait, "_join", noted)
+    monkeypatch.setattr(CoalescedRead, "_join", noted)
     return begun
 
 
@@ -92,17 +92,17 @@ async def test_the_digest_is_that_of_the_result_in_any_format(agent: Guarded) ->
 async def test_a_group_outlasts_the_request_that_began_it(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    waiting: list[GroupWait] = []
-    join = GroupWait._join
+    waiting: list[CoalescedRead] = []
+    join = CoalescedRead._join
 
-    async def noted(wait: GroupWait, *arguments: Any) -> Any:
+    async def noted(wait: CoalescedRead, *arguments: Any) -> Any:
         waiting.append(wait)
         try:
             return await join(wait, *arguments)
         finally:
             waiting.remove(wait)
 
-    monkeypatch.setattr(GroupWait, "_join", noted)
+    monkeypatch.setattr(CoalescedRead, "_join", noted)
     target = f"web?{after(await get(agent, 'web'))}"
     async with asyncio.TaskGroup() as group:
         first = group.create_task(get(agent, target))

@@ -1,4 +1,4 @@
-"""Lets identical blocking requests wait as a group, which shares one read and one response."""
+"""Request coalescing: a group of identical blocking requests shares one read and one response."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Rendered(Protocol):
 R = TypeVar("R", bound=Rendered)
 
 
-class _Blocking(msgspec.Struct, frozen=True):
+class _BlockingCount(msgspec.Struct, frozen=True):
     """Adjusts the server's count of blocking reads during a `with` block."""
 
     reads: Reads | None
@@ -56,8 +56,8 @@ class _Blocking(msgspec.Struct, frozen=True):
             self.reads.blocking -= self.count
 
 
-class GroupWait:
-    """The wait of one blocking request. Its timeout starts when this object is created.
+class CoalescedRead:
+    """One request's part in a shared blocking read. Its timeout starts when it is created.
 
     Requests form a group if they have the same query, index, token, mode, encoding and `variant`.
     `variant` must cover everything else that the response depends on.
@@ -70,28 +70,28 @@ class GroupWait:
         self._deadline_s = time.monotonic() + options.wait_ms / 1000
         self.is_over = not options.min_index
 
-    async def for_news(
+    async def next_result(
         self,
         query: Query[T],
         index: int,
         render: Callable[[ReadResult[T]], Awaitable[R]],
-        is_news: Callable[[R], bool] = lambda rendered: True,
+        accept: Callable[[R], bool] = lambda rendered: True,
     ) -> R | None:
-        """Block until the query has a result after `index` that `is_news` accepts.
+        """Block until the query has a result after `index` for which `accept` is true.
 
         Return the rendered result, or None on timeout.
         The group's read may have started before this request, so the caller must check the current
         result first. Raises the errors of the read and of `render`.
         """
         try:
-            while not is_news(rendered := await self._join(query, index, render)):
+            while not accept(rendered := await self._join(query, index, render)):
                 index = rendered.index
         except TimeoutError:
             self.is_over = True
             return None
         return rendered
 
-    def _name(self, query: Query, index: int) -> Hashable:
+    def _group_key(self, query: Query, index: int) -> Hashable:
         request = self._request
         options = self._options
         pretty = PRETTY.of(request) if PRETTY.name in request.query.names else None
@@ -109,12 +109,12 @@ class GroupWait:
         agent = self._request.agent
         server = agent.replica.cache_validator if self._request.caller.is_home else None
         reads = server.reads if server and server.reads.may_answer(self._options) else None
-        work = partial(self._next_change, query, index, render, reads)
+        work = partial(self._read_for_group, query, index, render, reads)
         left_s = max(0, self._deadline_s - time.monotonic())
-        with _Blocking(reads, 1):
-            return await self._request.shared.join(self._name(query, index), work, left_s)
+        with _BlockingCount(reads, 1):
+            return await self._request.shared.join(self._group_key(query, index), work, left_s)
 
-    async def _next_change(
+    async def _read_for_group(
         self,
         query: Query[T],
         index: int,
@@ -124,7 +124,7 @@ class GroupWait:
         """Block until the query's result changes or a snapshot is restored, then render it."""
         request = self._request
         options = replace(self._options, min_index=max(index, 1), wait_ms=_GROUP_WAIT_MS)
-        with _Blocking(reads, -1):
+        with _BlockingCount(reads, -1):
             while True:
                 began_s = time.monotonic()
                 result = (await read_shared(request.caller, query, options)).result
