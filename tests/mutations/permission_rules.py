@@ -21,7 +21,7 @@ PERMISSION_RULES = {
     ),
     "slow-is-not-down": Rule(
         "a slow server brings the down policy `allow` into force",
-        [(TokenResolver._while_slow, "kept.down_until", "math.inf")],
+        [(TokenResolver._while_slow, "cached.down_until", "math.inf")],
         "agent/acl/test_resolver.py::test_a_delay_alone_adds_no_permission",
     ),
     "stored-token-revoked": Rule(
