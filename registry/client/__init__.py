@@ -54,11 +54,13 @@ class ApiError(Rejected):
     If the token lacks a permission, `denial` explains it in JSON (access-control.md).
     """
 
-    def __init__(self, status: int, text: str, headers: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, status: int, text: str, denial: str = "", *, headers: Mapping[str, str] | None = None
+    ) -> None:
         self.status = status
         self.text = text
         self.headers = headers or {}  # names in lower case
-        self.denial = self.headers.get(_DENIED, "")
+        self.denial = denial or self.headers.get(_DENIED, "")
         self.api_code = self.headers.get(_ERROR, "")
         super().__init__(f"Unexpected response code: {status} ({text})")
 
@@ -179,7 +181,7 @@ class Client:
                 break
             time.sleep(pause_s)
         if response.status not in accept:
-            raise ApiError(response.status, response.text, response.headers)
+            raise ApiError(response.status, response.text, headers=response.headers)
         if self._on_incomplete is not None and response.incomplete:
             self._on_incomplete(response.incomplete)
         return response
@@ -196,7 +198,8 @@ class Client:
         with self._connector.send("GET", self._target("GET", path, parameters), timeout) as raw:
             if raw.status != 200:
                 text = raw.read().decode("utf-8", "replace")
-                raise ApiError(raw.status, text, {k.lower(): v for k, v in raw.getheaders()})
+                headers = {name.lower(): value for name, value in raw.getheaders()}
+                raise ApiError(raw.status, text, headers=headers)
             while chunk := raw.read1(chunk_bytes):
                 yield chunk
 
