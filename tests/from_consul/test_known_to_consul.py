@@ -44,6 +44,9 @@ def watches() -> Iterator[Config]:
     for handler in ({"handler": "true"}, http, http | {"handler_type": "http"}, {"mine": "a"}):
         yield {"type": "nodes", **handler}
     yield {"Type": "nodes", **script}
+    # A template leaves such values where a variable is not set.
+    for empty in ({"token": None}, {"token": ""}, {"tag": []}, {"handler_type": ""}):
+        yield {"type": "service", "service": "a", **script, **empty}
 
 
 def checks() -> Iterator[Config]:

@@ -30,16 +30,18 @@ _FILTER_SINCE: Final = (1, 16, 1)
 def unknown_parts(watch: Mapping[str, Any], version: Version) -> Iterator[str]:
     """Yield the type or the keys of a watch, as it was written, that this Consul may not accept.
 
-    Unlike the registry, Consul takes these keys only in lower case.
+    Unlike the registry, Consul takes these keys only in lower case, and only with a value.
     """
     kind = watch.get("type")
     if isinstance(kind, str) and kind not in _KEYS:
         yield f"the type {kind}"
         return
     known = f"{_COMMON} {_KEYS.get(str(kind), '')}".split()
-    for key in watch:
+    for key, value in watch.items():
         if key == "http_handler_config":
             if watch.get("handler_type") != "http":
                 yield f'{key} without "handler_type": "http"'
         elif key not in known or (key == "filter" and version < _FILTER_SINCE):
             yield f"the key {key}"
+        elif value in (None, []) or (key == "handler_type" and not value):
+            yield f"the empty key {key}"
