@@ -353,6 +353,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     digest: str  # a hash of the file or of the values; the same for all formats
     has_secrets: bool = False  # whether the body reveals a secret
     repository: str = ""  # the repository from which the files come
+    warning: str = ""  # for people: the text of the header `X-Registry-Warning`
 
 
 class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -828,8 +829,9 @@ class Configurations(Protocol):
         values}` in rising precedence. `position` is the place of the file's profile among the
         active profiles.
 
-        Raises `InvalidInput` if the format cannot hold the values. Reading does not record that the
-        instance has the configuration: call `report` for that.
+        Raises `InvalidInput` if the format cannot hold the values, or if a change of `file` would
+        not count for these profiles. Reading does not record that the instance has the
+        configuration: call `report` for that.
         """
         ...
 

@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from registry.errors import InvalidInput
 from registry.plugin_api import Api, Configuration, Read
 
 from .ciphers import MARK
@@ -99,15 +100,21 @@ async def labeled(reports: LateReports, request: Request) -> Response:
 
 async def whole_file(request: Request, file: str) -> Response:
     app = request.path_params["app"]
-    body = (await _read(request, app, file=file)).body
+    read = _read(request, app, file=file)  # outside the `try`, since invalid names are a 400
+    try:
+        found = await read
+    except InvalidInput as error:
+        raise HTTPException(422, str(error)) from None
+    body = found.body
+    headers = _HEADERS | ({"X-Registry-Warning": found.warning} if found.warning else {})
     if request.headers.get("Accept", "").startswith(_BYTES):
-        return Response(body, 200, _HEADERS, _BYTES)
+        return Response(body, 200, headers, _BYTES)
     if b"${" in body and _wants_placeholders_filled(request):
         sources = await _sources(request, {app: await _read(request, app, format=_SOURCES)})
         fill = Placeholders(dict(ChainMap(*sources.values()))).filled
         text = await _compute(partial(fill, body.decode(errors="surrogateescape")))
         body = text.encode(errors="surrogateescape")
-    return Response(body, 200, _HEADERS, _TEXT)
+    return Response(body, 200, headers, _TEXT)
 
 
 async def environment(reports: LateReports, request: Request, label: str | None = None) -> Response:

@@ -41,6 +41,7 @@ def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.store import (
         commits,
         current,
+        exemption,
         objects,
         releases,
         reports,
@@ -49,7 +50,7 @@ def registry_state() -> list[ModuleType]:
     )
 
     return [
-        *(objects, repositories, current, releases, secrets, reports, commits),
+        *(objects, repositories, current, releases, secrets, reports, commits, exemption),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries),
         *(applying, retention, queries, applications, branches, commit_results, invariants),
         *(instances, query, recording, status),

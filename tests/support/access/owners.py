@@ -187,7 +187,7 @@ SHARED: Final = frozenset(
         "kv-timers",
         *("availability", "availability.healthy", "availability.removals"),
         *("timeline", "timeline-folds", "timeline-lanes", "timeline-rates", "times", "times-last"),
-        *("config-objects", "config-uses"),
+        *("config-objects", "config-uses", "config-exemption"),
     )
 )
 

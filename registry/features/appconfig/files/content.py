@@ -8,10 +8,12 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.paths import Role
@@ -142,6 +144,43 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return min(
             found, key=lambda it: (-it.priority, keys.index((it.name, it.profile))), default=None
         )
+
+    def whole_files(self, profiles: Sequence[str]) -> dict[str, File]:
+        """Return each name for which `find_file` has an answer, with that answer."""
+        candidates = defaultdict(list)
+        for file in (each for each in self.files if each.name):
+            for name in _names_for(file.name, profiles):
+                candidates[name].append(file)
+        # Search only each name's candidates, since searching all files would take quadratic time.
+        found = (
+            (name, replace(self, files=tuple(files)).find_file(name, profiles))
+            for name, files in candidates.items()
+        )
+        return {name: file for name, file in found if file}
+
+    def uncounted_paths(self, profiles: Sequence[str]) -> set[str]:
+        """Return the parsed files whose change is no change for a reader with these profiles.
+
+        These are the schemas, and the files of settings that the profiles do not select.
+        """
+        active = self.positions(profiles)
+        parsed = [each for each in self.files if not each.name]
+        selected = {it.path for it in parsed if it.role == "values" and it.profile in active}
+        # Unless a file is empty, its layers decide: documents and imports can have conditions.
+        selected.difference_update(each.path for each in self.layers)
+        selected.update(each.path for each in self.select(profiles))
+        return {each.path for each in parsed} - selected
+
+
+def _names_for(name: str, profiles: Sequence[str]) -> set[str]:
+    """Return the names under which `find_file` considers a file that is named `name`."""
+    names = {name}
+    for profile in profiles:
+        names.add(name.removeprefix(f"{profile}/"))
+        # Try each occurrence, because a profile may itself contain a dot.
+        for match in re.finditer(f"-(?={re.escape(profile)}(\\.[^./]*)?$)", name):
+            names.add(name[: match.start()] + (match[1] or ""))
+    return names
 
 
 def digest_of(data: bytes) -> str:

@@ -41,6 +41,7 @@ from registry.features.appconfig.store.current import (
     put_pause,
 )
 from registry.features.appconfig.store.edits import Edit
+from registry.features.appconfig.store.exemption import end_exemption
 from registry.features.appconfig.store.objects import Stored, discard, retain
 from registry.features.appconfig.store.releases import (
     MESSAGE_CHARACTERS_MAX,
@@ -156,6 +157,7 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
             release = self._release(tx, prepared)
             number = release.number
             put_release(tx, release)
+            end_exemption(tx, number)
             note_release(tx, release, "made", release.message)
             _move_names(tx, prepared, number)
             if prepared.repository and not prepared.repository.claims:

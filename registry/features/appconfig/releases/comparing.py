@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Assignment, Change
 from registry.features.appconfig.store.revisions import Override, Profiles, Revision, label_of
+from registry.values.fields.levels import Since
 
 if TYPE_CHECKING:
     from registry.features.appconfig.documents.merging import Configuration, Setting
@@ -33,6 +34,11 @@ ERRORS_MAX: Final = 10
 #: for one application; the configuration of any further set is assumed to have changed.
 REPORTED_MAX: Final = 64
 
+_EXEMPTION_ENDS: Final = (
+    "with its first new files since the upgrade, a program can no longer fetch a schema, or a file "
+    "of settings that its profiles do not select. If one does, give that file `format: whole`"
+)
+
 
 class Case(msgspec.Struct, frozen=True):
     """All that is needed to compare two revisions of an application."""
@@ -44,6 +50,8 @@ class Case(msgspec.Struct, frozen=True):
     secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
     reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
     withdrawn: dict[int, tuple[int, ...]] = {}  # unused; a field that was sent must stay
+    #: Whether the old files are exempt from the rule in `store/exemption.py`, and the new are not.
+    ends_exemption: Annotated[bool, Since(4)] = False
 
 
 class Comparison(msgspec.Struct):
@@ -103,7 +111,7 @@ class _Merger:
         from registry.features.appconfig.documents.merging import merge
 
         is_served = bool(revision.content.files)
-        files = _whole_files(revision, profiles)
+        files = {name: it.digest for name, it in revision.content.whole_files(profiles).items()}
         sources = [
             replace(each, value=self._secrets.get(each.secret, each.value))
             for each in revision.sources(profiles, self.read)
@@ -139,16 +147,9 @@ class _Merger:
         return None
 
 
-def _whole_files(revision: Revision, profiles: Profiles) -> dict[str, str]:
-    """Return name -> digest of the unparsed files that a client with these profiles can fetch."""
-    found: dict[str, str] = {}
-    content = revision.content
-    named = {"", *profiles}
-    for file in (it for it in content.files if it.role == "whole" and it.profile in named):
-        is_contested = file.name in found
-        winner = content.find_file(file.name, profiles) if is_contested else file
-        found[file.name] = (winner or file).digest
-    return found
+def _loses_files(case: Case, profiles: Profiles) -> bool:
+    """Whether a reader could fetch files of the old revision that the new one refuses."""
+    return case.ends_exemption and bool(case.old.content.uncounted_paths(profiles))
 
 
 def _configurations(revision: Revision) -> list[Profiles]:
@@ -186,7 +187,7 @@ def compare(case: Case, room_bytes: int) -> Comparison:
     for profiles in listed | dict.fromkeys([(), *case.reported]):
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
-        is_changed = old.identity != new.identity
+        is_changed = old.identity != new.identity or _loses_files(case, profiles)
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
             _add_changes(found, case.app, profiles, old.configuration, new.configuration)
@@ -197,6 +198,8 @@ def compare(case: Case, room_bytes: int) -> Comparison:
         if profiles in validated:
             _add_problems(found, merger, case, profiles, (old, new))
             found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
+    if case.new.content.files and any(_loses_files(case, each) for each in found.changed):
+        found.warnings.insert(0, _EXEMPTION_ENDS)
     found.hidden = dict(_hidden_changes(merger, case))
     for texts in found.errors, found.override_errors, found.warnings:
         del texts[ERRORS_MAX:]
@@ -289,7 +292,10 @@ def needs_approval(case: Case) -> bool:
         plain = replace(revision, overrides=tuple(it for it in revision.overrides if not it.secret))
         return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
 
-    return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
+    return any(
+        _loses_files(case, each) or guarded(case.old, each) != guarded(case.new, each)
+        for each in listed
+    )
 
 
 def differs(case: Case) -> bool:

@@ -14,6 +14,7 @@ from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
+from registry.features.appconfig.serving.near_misses import near_miss
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import (
     WARNING_HEADER,
@@ -104,7 +105,8 @@ _FORMAT: Final = Parameter(
 _BAD_FILE: Final = ErrorResponse(400, "invalid file name: use up to … printable characters")
 _FILE: Final = Parameter(
     "file",
-    "Return this file as it was released. One with values needs read on all of `config/APP/`.",
+    "Return this file as it was released. A file of settings must be one that the profiles select, "
+    "and needs read on all of `config/APP/`.",
     errors=(_BAD_FILE,),
 )
 _FLAT: Final = QueryFlag(
@@ -129,6 +131,8 @@ _KNOWN: Final = Parameter(
 )
 _FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
+_OWN_NAMES: Final = tuple(each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT, *_FORM))
+_MISSPELT: Final = ErrorResponse(400, "unknown parameter: …; did you mean …?")
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
@@ -139,7 +143,7 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
 @routes.get(
     "/v1/appconfig/",
     *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, *INVALID_NAMES),
-    *(*_FORM, _KNOWN),
+    *(*_FORM, _KNOWN, _MISSPELT),
     SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
     ErrorResponse(403, "Permission denied: the token may not read …"),
@@ -151,9 +155,12 @@ async def configuration(request: ApiRequest) -> ApiResponse:
     """Return the configuration of an application, or one of its files.
 
     It is merged from the released files and the application's overrides. The status is 422 if the
-    requested format cannot express the configuration, or if a needed file is broken and has no
-    earlier valid version. The header `X-Registry-Warning` names profiles that select nothing.
+    requested format cannot express the configuration, if a needed file is broken and has no earlier
+    valid version, or if a change of the requested file would not count for these profiles. The
+    header `X-Registry-Warning` names profiles that select nothing.
     """
+    if misspelt := near_miss(request.query.names, _OWN_NAMES):
+        raise _MISSPELT.error(*misspelt)
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
     )

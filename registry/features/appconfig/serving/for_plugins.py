@@ -17,7 +17,12 @@ from registry.enums import Resource
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
-from registry.features.appconfig.serving.reading import Form, Reading, read_configuration
+from registry.features.appconfig.serving.reading import (
+    WARNING_HEADER,
+    Form,
+    Reading,
+    read_configuration,
+)
 from registry.features.appconfig.serving.recording import DIGEST_CHARACTERS_MAX
 from registry.features.appconfig.serving.rendering import (
     SPRING,
@@ -144,6 +149,7 @@ def public_configuration(reading: Reading) -> Configuration:
         repository=served.repository,
         digest=made.digest,
         has_secrets=made.has_secrets,
+        warning=dict(reading.warning_headers).get(WARNING_HEADER, ""),
     )
 
 

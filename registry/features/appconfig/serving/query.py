@@ -18,6 +18,7 @@ from registry.features.appconfig.rollouts.storage import (
     Activity,
     Pin,
     activity_of,
+    get_rollout,
     pins_topic,
 )
 from registry.features.appconfig.serving.instances import (
@@ -26,6 +27,7 @@ from registry.features.appconfig.serving.instances import (
     is_on_other_host,
     with_ids,
 )
+from registry.features.appconfig.serving.named_files import find_named
 from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
 from registry.features.appconfig.store.current import (
     Current,
@@ -34,6 +36,7 @@ from registry.features.appconfig.store.current import (
     served_index,
     served_topics,
 )
+from registry.features.appconfig.store.exemption import is_exempt
 from registry.features.appconfig.store.objects import get_revision, packed_object
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.revisions import Revision
@@ -52,6 +55,8 @@ PROFILES_MAX: Final = 32
 #: The size limit for a request's application, profile, instance and node names together. They are
 #: stored in the instance's report.
 NAMES_BYTES_MAX: Final = 1024
+
+_STILL_SERVED: Final = "Releases that are made after the upgrade is finished will refuse this file."
 
 
 class Selection(NamedTuple):
@@ -109,7 +114,7 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_canary: bool = False
     #: The release number has not changed since this index.
     release_index: int = 0
-    #: Names the requested profiles that select nothing.
+    #: Names the requested profiles that select nothing, and a file that will be refused.
     warning: Annotated[str, Advisory] = ""
 
 
@@ -171,11 +176,13 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         number, canary, pins = choose_release(current, activity, floor, pin)
         is_canary = canary is not None
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
-        found = self._find(permissions, reader, revision)
+        tried = get_rollout(reader, self.app, number) if is_canary and self.file else None
+        found = self._find(permissions, reader, revision, (tried or current).files_number)
         unused = UnusedProfiles(permissions, self.app, revision)
+        warnings = () if found.problem else (unused.warning(self.profiles), found.warning)
         served = replace(
             found,
-            warning="" if found.problem else unused.warning(self.profiles),
+            warning=" ".join(filter(None, warnings)),
             pinned={} if self.instance else {each.number: each.hashes for each in pins},
             release=number,
             repository=current.repository,
@@ -213,7 +220,9 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         }
         return meant.pop() if len(meant) == 1 else 0
 
-    def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+    def _find(
+        self, permissions: Permissions, reader: Reader, revision: Revision, files_number: int
+    ) -> Served:
         # Like Spring Cloud Config Server, a Spring repository answers for any name, even without
         # values.
         if not (revision.content.files or revision.content.prefers_first_file):
@@ -222,7 +231,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
                 "release apply DIRECTORY`"
             )
         if self.file:
-            return self._file(permissions, reader, revision)
+            return self._file(permissions, reader, revision, files_number)
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
         # Build the sources with digests in place of the documents, so that hashing them is cheap.
@@ -232,19 +241,22 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         )
         return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
 
-    def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
-        content = revision.content
-        paths = (self.file, f"{self.app}/{self.file}")
-        by_path = (each for each in content.files if not each.name and each.path in paths)
-        file = content.find_file(self.file, self.profiles) or next(by_path, None)
-        if file is None:
+    def _file(
+        self, permissions: Permissions, reader: Reader, revision: Revision, files_number: int
+    ) -> Served:
+        if (found := find_named(revision.content, self.app, self.profiles, self.file)) is None:
             return _missing(f"{self.app} has no file {self.file!r}: see `registry release plan`")
+        file, objection = found
         # A settings file may contain sections for any profile, so fetching it needs read on the
         # whole application.
-        denial = None if file.role == "whole" else _denial(permissions, [folder_of(self.app)])
+        if file.role != "whole" and (denial := _denial(permissions, [folder_of(self.app)])):
+            return denial
         if file.error and not file.size_bytes:  # it could not be read, such as a broken link
-            return denial or Served(status=422, problem=file.error)
-        return denial or Served(file=packed_object(reader, file.digest), digest=file.digest)
+            return Served(status=422, problem=file.error)
+        if objection and not is_exempt(reader, files_number):
+            return Served(status=422, problem=objection)
+        warning = objection and f"{_STILL_SERVED} {objection}"
+        return Served(file=packed_object(reader, file.digest), digest=file.digest, warning=warning)
 
 
 def _missing(problem: str) -> Served:

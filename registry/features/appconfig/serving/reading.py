@@ -78,7 +78,7 @@ class Reading(msgspec.Struct, frozen=True):
 
     @property
     def warning_headers(self) -> list[tuple[str, str]]:
-        """The header that names the profiles that select nothing, if there are any."""
+        """The header with the answer's warning, if it has one."""
         text = self.result.value.warning
         return [(WARNING_HEADER, text.encode("ascii", "backslashreplace").decode())] if text else []
 

@@ -1,0 +1,367 @@
+"""A reader gets only files whose change counts for it, on every route."""
+
+from __future__ import annotations
+
+import base64
+import sys
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager
+from importlib import import_module
+from pathlib import Path, PurePosixPath
+from typing import Any, NamedTuple
+
+import pytest
+
+from registry.errors import InvalidInput, NotFound
+from registry.hooks import PluginContext, hookimpl
+from registry.plugin_api import Api, Rule
+from support.access.configured import after, get
+from support.access.guarded import ROOT, Guarded, guarded_agent
+from support.inputs.release_api import APPLY, PLAN, apply, rollback, setting, states
+from support.timing.waiting import until
+from support.upgrades.open_upgrade import founded_at
+
+# Import the plugin from the source tree, so that the tests need no installation.
+sys.path.insert(0, str(Path(__file__).resolve().parents[5] / "plugins/registry-spring-config"))
+
+OWN = "web/prometheus.yml"
+FILES = {"web/default.yaml": "a: 1", "web/prod.yaml": "a: 2", OWN: "scrape: 1"}
+LINE = "- {path: web/prometheus.yml, app: web, format: whole}"
+APPROVAL = "rollout: {approval: [prod]}\n"
+WARNING = "X-Registry-Warning"
+
+
+class Answer(NamedTuple):
+    status: int
+    text: str
+    warning: str = ""
+
+
+class Routes(NamedTuple):
+    """Reads the application `web` in each way that a program can."""
+
+    agent: Guarded
+    api: Api
+
+    async def _http(self, path: str) -> Answer:
+        found = await self.agent.send(f"GET {path}")
+        return Answer(found.status_code, found.text, found.headers.get(WARNING, ""))
+
+    async def _listed(self, path: str) -> Answer:
+        found = await self.agent.send(f"GET {path}")
+        text = found.text
+        if found.is_success:
+            text = "".join(base64.b64decode(it["Value"]).decode() for it in found.json())
+        return Answer(found.status_code, text, found.headers.get(WARNING, ""))
+
+    async def _plugin(self, profiles: str, file: str = "") -> Answer:
+        try:
+            found = await self.api.configurations.get("web", [profiles], file=file)
+        except (InvalidInput, NotFound) as error:
+            return Answer(404 if isinstance(error, NotFound) else 422, str(error))
+        return Answer(200, found.body.decode(), getattr(found, "warning", ""))
+
+    async def file(self, name: str, profiles: str = "prod") -> Answer:
+        """Return the answer for a file, on which all routes must agree."""
+        key = f"kv/_appconfig/web/{profiles}/-/files/{name}"
+        first = await self._http(f"appconfig/web?profile={profiles}&file={name}")
+        others = [
+            await self._http(f"{key}?raw"),
+            await self._listed(f"{key}?recurse"),
+            await self._http(f"/spring-config/web/{profiles}/main/{name}"),
+            await self._plugin(profiles, name),
+        ]
+        assert {each.status for each in others} == {first.status}, name
+        assert first.status == 404 or set(others) == {first}, name
+        assert await self.agent.status(f"GET {key}?keys") == first.status, name
+        return first
+
+    async def values(self, profiles: str) -> list[Answer]:
+        folder = f"kv/_appconfig/web/{profiles}/-"
+        return [
+            await self._http(f"appconfig/web?profile={profiles}"),
+            await self._http(f"{folder}/config.yaml?raw"),
+            await self._listed(f"{folder}/keys/?recurse"),
+            await self._listed(f"{folder}/spring/web/?recurse"),
+            await self._http(f"/spring-config/web-{profiles}.properties"),
+            await self._plugin(profiles),
+        ]
+
+
+@asynccontextmanager
+async def serving(**config: Any) -> AsyncIterator[Routes]:
+    contexts: list[PluginContext] = []
+
+    class Plugin:
+        @hookimpl
+        def registry_permissions(self) -> list[Rule]:
+            return [Rule("key", "read", prefix="config/")]
+
+        @hookimpl
+        async def registry_start(self, context: PluginContext) -> None:
+            contexts.append(context)
+
+    plugins = {"mine": Plugin(), "spring-config": import_module("registry_spring_config")}
+    async with guarded_agent(plugins, **config) as agent:
+        await until(lambda: contexts)
+        yield Routes(agent, contexts[0].api)
+
+
+@pytest.fixture
+async def routes() -> AsyncIterator[Routes]:
+    async with serving() as running:
+        yield running
+
+
+async def follow(agent: Guarded, profiles: str = "prod") -> None:
+    await agent.register("n1", "web")
+    report = {"Instance": "web", "Node": "n1", "Profiles": profiles.split(",")}
+    await agent.ok("PUT appconfig/web/running", body=report)
+
+
+async def serve_now(agent: Guarded, files: Mapping[str, str]) -> None:
+    made = await apply(agent, files, Now=True)
+    assert not made["Stopped"]
+    if "waiting" in states(made).values():
+        approver = await agent.token(key="approvals/:write")
+        await agent.ok(f"PUT release/approve/{made['Number']}", approver)
+
+
+async def outlook(agent: Guarded, files: Mapping[str, str]) -> tuple[bool, bool]:
+    """Whether a release of these files would need an approval, and a rollout."""
+    planned = (await agent.ok(PLAN, body={"Files": files}))["Applications"]
+    found = {it.get(key) for it in planned for key in ("State", "AfterApproval")}
+    return "waiting" in found, "running" in found
+
+
+async def test_the_refusal_has_the_line_that_protects_the_file(routes: Routes) -> None:
+    agent = routes.agent
+    await serve_now(agent, FILES | {"registry.yaml": APPROVAL})
+    await follow(agent)
+    refused = await routes.file("prometheus.yml")
+    assert refused.status == 422
+    assert refused.text.endswith(LINE)
+    files = FILES | {"registry.yaml": f"{APPROVAL}files:\n  {LINE}"}
+    await serve_now(agent, files)
+    assert await routes.file("prometheus.yml") == Answer(200, "scrape: 1")
+    assert await outlook(agent, files | {OWN: "scrap: 1"}) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("files", "name"),
+    [
+        (FILES, OWN),
+        (FILES | {"web/schema.json": "{}"}, "schema.json"),
+        (FILES | {"_shared/rules.json": "{}"}, "_shared/rules.json"),
+        ({"application.yml": "a: 1", "web-dev.yml": "a: 2"}, "web-dev.yml"),
+    ],
+)
+async def test_each_line_makes_its_name_readable(
+    routes: Routes, files: dict[str, str], name: str
+) -> None:
+    await serve_now(routes.agent, files)
+    line = (await routes.file(name)).text.partition("registry.yaml: ")[2]
+    assert "format: whole" in line
+    await serve_now(routes.agent, files | {"registry.yaml": f"files:\n  {line}"})
+    assert (await routes.file(name)).status == 200
+
+
+async def test_selected_settings_stay_readable_and_count_by_their_values(routes: Routes) -> None:
+    files = {
+        "registry.yaml": f"applications: [web]\n{APPROVAL}",
+        "application.yml": "spring.profiles.group.prod: [db]",
+        "web.yml": "# nothing yet",
+        "web-prod.yml": "spring.config.import: lib/pool.yml",
+        "web-db.yml": "a: 1",
+        "lib/pool.yml": "b: 1",
+    }
+    await serve_now(routes.agent, files)
+    await follow(routes.agent)
+    for name in files.keys() - {"registry.yaml"}:
+        assert await routes.file(name) == Answer(200, files[name])
+        is_for_all = name in ("application.yml", "web.yml")
+        assert (await routes.file(name, "dev")).status == (200 if is_for_all else 422), name
+    assert await outlook(routes.agent, files | {"web-db.yml": "a: 1  # why"}) == (False, False)
+    assert await outlook(routes.agent, files | {"web-db.yml": "a: 2"}) == (True, True)
+
+
+async def test_watches_and_commands_get_the_refusal(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    key = "_appconfig/web/prod/-/files/prometheus.yml"
+    subjects = {"type": "key", "key": key}, {"type": "keyprefix", "prefix": key}
+    watches = [each | {"token": ROOT, "args": ["true"]} for each in subjects]
+    async with serving(watches=watches) as (agent, _):
+        missing = await get(agent, "web?profile=prod&file=prometheus.yml")
+        await serve_now(agent, FILES)
+        woken = await get(agent, f"web?profile=prod&file=prometheus.yml&{after(missing)}")
+        assert woken.status_code == 422
+        await agent.until("agent/watches", lambda all_: str(all_).count(LINE) == len(watches))
+        target = f"-file=prometheus.yml={tmp_path / 'out'}"
+        assert await agent.run_command(ROOT, "appconfig render", "web", "-profile=prod", target)
+        assert LINE in capsys.readouterr().err
+
+
+async def test_files_from_before_the_upgrade_stay_readable_with_a_warning() -> None:
+    files = FILES | {"registry.yaml": APPROVAL}
+    with founded_at(3):
+        async with serving() as routes:
+            agent = routes.agent
+
+            async def assert_readable() -> None:
+                found = await routes.file("prometheus.yml")
+                assert found[:2] == (200, "scrape: 1")
+                assert found.warning.endswith(LINE)
+                assert not (await routes.file("prod.yaml")).warning
+
+            await serve_now(agent, files)
+            await follow(agent)
+            await assert_readable()
+            assert await outlook(agent, files | {"web/dev.yaml": "a: 3"}) == (False, False)
+            await agent.ok("PUT operator/finish-upgrade?force")
+            await assert_readable()
+            assert not (await agent.ok(PLAN, body={"Files": files}))["Applications"]
+            await serve_now(agent, files := files | {"other/default.yaml": "a: 1"})
+            made = await agent.ok(APPLY, body=setting("a", "9", Profile="dev"))
+            assert states(made) == {"web": "applied"}
+            await assert_readable()
+
+            # New files take the file away from the reader, and that counts.
+            assert await outlook(agent, files := files | {OWN: "scrap: 1"}) == (True, True)
+            assert "format: whole" in str((await agent.ok(PLAN, body={"Files": files}))["Warnings"])
+            await serve_now(agent, files)
+            assert (await routes.file("prometheus.yml")).status == 422
+            assert await outlook(agent, files | {"web/dev.yaml": "a: 3"}) == (False, False)
+            back = await agent.ok(APPLY, body=rollback(to=1))
+            assert states(back) == {"web": "applied"}
+            await assert_readable()
+
+
+async def test_a_canary_is_the_first_to_lose_a_file() -> None:
+    with founded_at(3):
+        async with serving() as routes:
+            agent = routes.agent
+            await serve_now(agent, FILES)
+            await follow(agent)
+            await agent.ok("PUT operator/finish-upgrade?force")
+            await apply(agent, FILES | {OWN: "scrap: 1"}, Rollout={"Timeout": "24h"})
+            await agent.until("release/rollout/web", lambda it: it["Taken"])
+            target = "web?profile=prod&file=prometheus.yml&report=false"
+            assert (await get(agent, f"{target}&instance=web&node=n1")).status_code == 422
+            assert (await get(agent, target)).text == "scrape: 1"
+
+
+# Generated changes
+
+NAMES = ("prometheus.yml", "rules.json", "schema.json", "nginx.conf", "nginx-prod.conf")
+PROFILES = ("prod", "dev", "eu")
+
+
+class Layout(NamedTuple):
+    manifest: str
+    base: str
+    settings: str  # the path of a profile's settings
+    folders: tuple[str, ...]  # where a team might put a program's own files
+
+
+LAYOUTS = {
+    "folders": Layout("", "web/default.yaml", "web/{}.yaml", ("_shared/", "web/", "web/eu/")),
+    "spring": Layout("applications: [web]", "application.yml", "web-{}.yml", ("", "web/")),
+    "search paths": Layout(
+        "applications: [web]\nsearch_paths: ['{app}', '{profile}/x']",
+        "web/web.yml",
+        "{}/x/web.yml",
+        ("web/", "prod/x/", "dev/x/"),
+    ),
+    "rules": Layout(
+        "files: [{path: base.yaml, app: web}, {path: 'env/{profile}.yml', app: web},"
+        " {path: 'env/*.json', format: schema}, {path: 'etc/**', app: web, format: whole}]",
+        "base.yaml",
+        "env/{}.yml",
+        ("env/", "etc/"),
+    ),
+}
+
+
+def text_of(path: str, version: int) -> str:
+    """Return content that is valid in each format, with a value that no other file hides."""
+    return f'{{"{path.replace("/", "_").replace(".", "_")}": {version}}}'
+
+
+def histories(layout: Layout, files: dict[str, str]) -> Iterator[dict[str, str]]:
+    """Yield directories: each file is edited, and each name is added and moved to each folder."""
+    for path in sorted(files.keys() - {"registry.yaml"}):
+        yield (files := files | {path: text_of(path, 2)})
+    for name in NAMES:
+        text, kept = text_of(name, 1), files
+        for version, folder in enumerate(layout.folders, 2):
+            yield kept | {folder + name: text}
+            yield kept | {folder + name: (text := text_of(name, version))}
+        if name == "nginx.conf":  # it stays, and competes with its variant
+            files = kept | {layout.folders[1] + name: text}
+    yield files
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("profiles", ["default", "prod", "prod,eu"])
+@pytest.mark.parametrize("layout", LAYOUTS.values(), ids=LAYOUTS.keys())
+async def test_whatever_changes_for_a_reader_has_counted_for_it(
+    routes: Routes, layout: Layout, profiles: str
+) -> None:
+    agent = routes.agent
+    paths = [layout.base, *map(layout.settings.format, PROFILES)]
+    first = {path: text_of(path, 1) for path in paths}
+    first["registry.yaml"] = f"{layout.manifest}\nrollout: {{approval: ['{profiles}']}}"
+    await serve_now(agent, first)
+    await follow(agent, profiles)
+
+    async def seen(names: list[str]) -> object:
+        files = {name: await routes.file(name, profiles) for name in names}
+        values = [each[:2] for each in await routes.values(profiles)]
+        assert {status for status, _ in values} == {200}
+        return values, {name: it.text for name, it in files.items() if it.status == 200}
+
+    old = first
+    outcomes = set()
+    for new in histories(layout, first):
+        changed = {path for path, _ in old.items() ^ new.items()}
+        names = sorted({*changed, *(PurePosixPath(it).name for it in changed), "nginx.conf"})
+        before = await seen(names)
+        counted = await outlook(agent, new)
+        await serve_now(agent, new)
+        if is_changed := await seen(names) != before:
+            assert counted == (True, True), changed
+        outcomes.add((is_changed, counted))
+        old = new
+    assert outcomes >= {(True, (True, True)), (False, (False, False))}
+
+
+# Parameters
+
+
+async def test_a_misspelt_parameter_is_refused(routes: Routes) -> None:
+    await serve_now(routes.agent, FILES)
+    misspelt = {
+        "profile": "profiles Profile PROFILES profile[] profle porfile spring.profiles.active",
+        "instance": "instances instance_id instanceId instanceid",
+        "file": "files filename",
+        "format": "fromat formats",
+        "origins": "origin",
+        "masked": "mask",
+    }
+    for meant, names in misspelt.items():
+        for name in names.split():
+            found = await get(routes.agent, f"web?{name}=prod")
+            assert found.status_code == 400, name
+            assert found.text == f"unknown parameter: {name}; did you mean {meant}?"
+
+
+async def test_consuls_parameters_and_cache_busters_are_still_ignored(routes: Routes) -> None:
+    await serve_now(routes.agent, FILES)
+    names = """stale consistent cached max_stale index wait dc ns partition peer pretty raw recurse
+        keys separator filter near node-meta flags tag passing hash merge-central-config
+        _ t ts v r cb rand random nonce nocache no-cache cachebust cache_buster timestamp time
+        refresh reload force fresh id mode 1700000000"""
+    for name in names.split():
+        found = await get(routes.agent, f"web?profile=prod&{name}")
+        assert (found.status_code, found.json()) == (200, {"a": 2}), name
