@@ -147,16 +147,19 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def whole_files(self, profiles: Sequence[str]) -> dict[str, File]:
         """Return each name for which `find_file` has an answer, with that answer."""
+        named = {"", *profiles}
         candidates = defaultdict(list)
-        for file in (each for each in self.files if each.name):
+        for file in (each for each in self.files if each.name and each.profile in named):
             for name in _names_for(file.name, profiles):
                 candidates[name].append(file)
-        # Search only each name's candidates, since searching all files would take quadratic time.
-        found = (
-            (name, replace(self, files=tuple(files)).find_file(name, profiles))
-            for name, files in candidates.items()
-        )
-        return {name: file for name, file in found if file}
+        found = {}
+        # A release calls this for each profile. So search only among a name's own candidates.
+        for name, files in candidates.items():
+            if len(files) == 1 and files[0].name == name:
+                found[name] = files[0]
+            elif winner := replace(self, files=tuple(files)).find_file(name, profiles):
+                found[name] = winner
+        return found
 
     def uncounted_paths(self, profiles: Sequence[str]) -> set[str]:
         """Return the parsed files whose change is no change for a reader with these profiles.
@@ -175,7 +178,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 def _names_for(name: str, profiles: Sequence[str]) -> set[str]:
     """Return the names under which `find_file` considers a file that is named `name`."""
     names = {name}
-    for profile in profiles:
+    for profile in (each for each in profiles if each in name):
         names.add(name.removeprefix(f"{profile}/"))
         # Try each occurrence, because a profile may itself contain a dot.
         for match in re.finditer(f"-(?={re.escape(profile)}(\\.[^./]*)?$)", name):

@@ -227,7 +227,8 @@ async def test_files_from_before_the_upgrade_stay_readable_with_a_warning() -> N
             await assert_readable()
 
             # New files take the file away from the reader, and that counts.
-            assert await outlook(agent, files := files | {OWN: "scrap: 1"}) == (True, True)
+            files |= {OWN: "scrap: 1"}
+            assert await outlook(agent, files) == (True, True)
             assert "format: whole" in str((await agent.ok(PLAN, body={"Files": files}))["Warnings"])
             await serve_now(agent, files)
             assert (await routes.file("prometheus.yml")).status == 422
