@@ -12,7 +12,8 @@ Command and guardian exchange lines of JSON:
 
     to the guardian     the job, then ["signal", number], ["deadline", term_at, kill_at], ["stop"],
                         ["release"]
-    to the command      ["failed", errno], or ["started", pid] and then ["ended", status, expired]
+    to the command      ["failed", errno], or ["started", pid] and then ["ended", status, expired];
+                        before that ["orphans"], if a job with a stop signal has left processes
 
 A closed socket means "stop".
 
@@ -75,6 +76,8 @@ class Guardian:
         self._status: int | None = None
         self._term_at = self._kill_at = inf
         self._is_stopping = self._has_expired = False
+        #: The children that have got the job's stop signal.
+        self._signalled: set[int] = set()
         #: Whether the program has exited, and its background children are allowed to keep running.
         self._lingers = False
         while not (messages := self._receive()) and self._is_connected:
@@ -128,6 +131,8 @@ class Guardian:
                 self._lingers = True
                 send(self._channel, "ended", self._status, False)
             else:
+                if self._job.get("stop_signal"):
+                    send(self._channel, "orphans")
                 self._stop()
         if self._lingers:  # stay only to reap the orphans
             self._term_at = inf
@@ -137,6 +142,8 @@ class Guardian:
             self._stop()
         if now() >= self._kill_at:
             self._signal_all(signal.SIGKILL)
+        elif self._is_stopping and self._stops_in_turn():
+            self._signal_new_children()
         return self._status is None or now() < self._kill_at + GIVE_UP_S
 
     def _wait(self, signals: int) -> None:
@@ -161,6 +168,8 @@ class Guardian:
     def _obey(self, messages: list[list[Any]]) -> None:
         for kind, *values in messages:
             if kind == "signal" and self._status is None:
+                if values[0] == self._job.get("stop_signal"):
+                    self._signalled.add(self._pid)
                 with suppress(OSError):
                     os.kill(self._pid, values[0])
             elif kind == "stop":
@@ -181,9 +190,21 @@ class Guardian:
         if self._needs_release:
             self._lingers = False
         self._kill_at = min(self._kill_at, now() + self._job["grace_s"])
-        if now() < self._kill_at and not self._lingers:
+        if now() < self._kill_at and not self._lingers and not self._stops_in_turn():
             # SIGCONT lets a paused process handle the SIGTERM.
             self._signal_all(signal.SIGTERM, signal.SIGCONT)
+
+    def _stops_in_turn(self) -> bool:
+        return bool(_prctl and self._job.get("stop_signal"))
+
+    def _signal_new_children(self) -> None:
+        """Send the stop signal once to each of our children: the program, and adopted orphans."""
+        children = set(_children_by_parent().get(os.getpid(), ()))
+        for pid in children - self._signalled:
+            for number in (self._job["stop_signal"], signal.SIGCONT):
+                with suppress(OSError):
+                    os.kill(pid, number)
+        self._signalled = children
 
     def _reap(self) -> bool:
         """Collect the children that have ended. Returns whether any are left."""
@@ -216,15 +237,20 @@ def _adopt_orphans() -> None:
 
 def descendants(ancestor: int) -> list[int]:
     """The process ids of the descendants of a process, on Linux. Parents come first."""
+    children = _children_by_parent()
+    found = children.pop(ancestor, [])
+    for pid in found:
+        found.extend(children.pop(pid, ()))
+    return found
+
+
+def _children_by_parent() -> dict[int, list[int]]:
     children: dict[int, list[int]] = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
             _, parent, *_ = file.read().rpartition(b")")[2].split()
             children.setdefault(int(parent), []).append(int(name))
-    found = children.pop(ancestor, [])
-    for pid in found:
-        found.extend(children.pop(pid, ()))
-    return found
+    return children
 
 
 def _signal_pipe(*numbers: int) -> int:
@@ -260,7 +286,10 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
         if files := job["open_files"]:
             hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
             resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
-        os.execvpe(job["words"][0], job["words"], job["environment"])
+        if job.get("takes_sockets"):
+            job["environment"]["LISTEN_PID"] = str(os.getpid())
+            job["environment"].pop("LISTEN_PIDFDID", None)  # it names the command too
+        os.execvpe(job.get("executable") or job["words"][0], job["words"], job["environment"])
     except (OSError, ValueError) as error:
         os.write(errors, b"%d" % (getattr(error, "errno", None) or errno.EINVAL))
     finally:

@@ -22,6 +22,9 @@ from registry.runtime.process_names import RUN_FILE, named
 #: The default time between SIGTERM and SIGKILL.
 GRACE_S = 5.0
 
+#: With these variables, systemd describes the sockets that it passes on (`sd_listen_fds`).
+SOCKET_VARIABLES = ("LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES")
+
 
 class Program:
     """One run of a program. It counts as ended when all processes that it started have ended.
@@ -32,6 +35,10 @@ class Program:
     - `output` gets standard output and standard error; with None the program inherits ours.
     - `inherited` are further file descriptors, which the program gets under the same numbers.
     - `shares_terminal` keeps the program in our process group, so it gets the terminal and Ctrl-C.
+    - `executable` is the file to run, if that is not the first word.
+    - With a `stop_signal`, each process stops its own children. The signal goes only to the
+    program,
+      and to each process whose parent has ended. Without it, SIGTERM goes to all at once.
     - `deadline` is the initial value of `set_deadline`.
     - `on_start` and `on_end` are called from another thread.
 
@@ -44,12 +51,14 @@ class Program:
         self,
         words: Sequence[str],
         *,
+        executable: str | None = None,
         environment: Mapping[str, str] | None = None,
         stdin: int | bytes = b"",
         output: int | None = None,
         inherited: Sequence[int] = (),
         shares_terminal: bool = False,
         keeps_background: bool = False,
+        stop_signal: int = 0,
         grace_s: float = GRACE_S,
         deadline: tuple[float, float] = (inf, inf),
         on_start: Callable[[], object] = lambda: None,
@@ -60,6 +69,8 @@ class Program:
             raise OSError(errno.ENOSYS, "running programs is not supported on Windows")
         #: Whether the deadline has stopped the program.
         self.has_expired = False
+        #: With a `stop_signal`: whether the program has exited before processes that it started.
+        self.has_left_processes = False
         self._grace_s = grace_s
         self._on_start = on_start
         self._on_end = on_end
@@ -68,9 +79,13 @@ class Program:
         self._needs_release = shares_terminal
         self._ended = threading.Event()
         self._gone = threading.Event()
+        variables = dict(inherited_environment() if environment is None else environment)
         self._job = {
+            "executable": executable,
+            "stop_signal": stop_signal,
+            "takes_sockets": bool(inherited) and variables.get("LISTEN_PID") == str(os.getpid()),
             "words": list(words),
-            "environment": dict(os.environ if environment is None else environment),
+            "environment": variables,
             "directory": _directory(),
             "inherited": list(inherited),
             "shares_terminal": shares_terminal,
@@ -128,7 +143,7 @@ class Program:
         self._send("deadline", term_at, kill_at)
 
     def stop(self) -> None:
-        """Send SIGTERM to the program and its descendants, and SIGKILL after the grace time."""
+        """Stop the program and its descendants, and send SIGKILL after the grace time."""
         self._send("stop")
 
     def kill(self) -> None:
@@ -180,6 +195,8 @@ class Program:
                 if kind == "started":
                     pid = values[0]
                     self._on_start()
+                elif kind == "orphans":
+                    self.has_left_processes = True
                 elif kind == "failed":
                     raise OSError(values[0], "")
                 else:

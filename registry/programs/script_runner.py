@@ -173,6 +173,10 @@ class ScriptRunner:
         self._channel = channel
         self._files_max = files_max
         self._environment = dict(os.environb)
+        # Python sets this variable in the C locale (PEP 538).
+        with suppress(OSError), open("/proc/self/environ", "rb") as file:
+            if b"\0LC_CTYPE=" not in b"\0" + file.read():
+                self._environment.pop(b"LC_CTYPE", None)
         self._buffer = memoryview(bytearray(READ_BYTES))
         self._poll = select.poll()
         self._received = bytearray()

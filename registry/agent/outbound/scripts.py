@@ -18,6 +18,7 @@ from registry.agent.outbound.overload import own_time, raise_if_exhausted, resta
 from registry.agent.outbound.processes import DRAIN_SECONDS, REAP_SECONDS, CannotStart, Sink
 from registry.errors import Overloaded
 from registry.programs import script_runner
+from registry.programs.program import inherited_environment
 from registry.programs.script_runner import Job
 from registry.programs.start_errors import (
     NOT_STARTED_STATUSES,
@@ -229,6 +230,7 @@ def _start_process(channel: socket.socket) -> subprocess.Popen[bytes]:
     python = [sys.executable, "-I", "-S", "-Xutf8", "-c", named("scripts", RUN_FILE)]
     return subprocess.Popen(
         [*python, script_runner.__file__, str(open_files.original_limit)],
+        env=inherited_environment(),
         stdin=subprocess.DEVNULL,
         stdout=channel.fileno(),
         start_new_session=True,  # shield the runner from signals to the agent's group

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
-import shutil
 import signal
 import sys
 import threading
@@ -13,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 
 from registry.cli.appconfig import options
 from registry.cli.appconfig.last_good import LastGood
-from registry.cli.appconfig.reporting import Instance, Reporter
+from registry.cli.appconfig.reporting import Heartbeat, Instance, Reporter
 from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.sidecar import Sidecar
 from registry.cli.appconfig.source import Missing, Source, Unusable
@@ -23,6 +21,7 @@ from registry.cli.appconfig.variables import VariableRules, without_credentials
 from registry.cli.command import Invocation, UsageError, command, fails_as
 from registry.cli.processes import handled_by
 from registry.errors import RegistryError
+from registry.programs.program import SOCKET_VARIABLES, inherited_environment
 
 _FAILED = "Error reading the configuration"
 
@@ -36,7 +35,8 @@ def render(call: Invocation) -> None:
     release. With -follow, it keeps the files current, and reports as -instance.
 
     $ registry appconfig render web -profile=prod -format=yaml
-    $ registry appconfig render proxy -follow -file=nginx.conf=/etc/nginx/nginx.conf \\
+    $ registry appconfig render proxy -follow -register -port=80 \\
+    $   -file=nginx.conf=/etc/nginx/nginx.conf \\
     $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
     """
     if not (app := call.only_argument("APP")):
@@ -67,6 +67,8 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
         except Unusable as error:
             _say(str(error))
     with _reporting(sidecar.reporter, instance):
+        if heartbeat := _heartbeat(instance):
+            heartbeat.set_running(True)
         sidecar.follow(call["settle"] / 1e9, sidecar.reporter.runs)
 
 
@@ -83,12 +85,14 @@ def run(call: Invocation) -> int:
     allow. After each change, the program is restarted or reloaded. The exit status is the
     program's. With -instance, it reports the release that the program runs.
 
-    $ registry appconfig exec web -profile=prod -env='DB_*,PORT' -- ./server
-    $ registry appconfig exec web -out=yaml=web.yaml -reload-signal=HUP -- ./server
+    $ registry appconfig exec web -profile=prod -env='DB_*' -register -port=8080 -- ./server
+    $ registry appconfig exec web -env='DB_*' -register -service=web-worker -instance=w1 -- ./work
     """
     options.validate_exec(call)
     app = call.arguments[0]
-    base = {} if call["pristine"] else without_credentials(os.environ)
+    base = without_credentials(inherited_environment())
+    if call["pristine"]:  # these variables belong to the inherited sockets
+        base = {name: text for name, text in base.items() if name in SOCKET_VARIABLES}
     allowed = [pattern for each in call["env"] for pattern in each]
     wants_variables = allowed or call["env-prefix"] or not (call["out"] or call["file"])
     rules = VariableRules(allowed, call["env-prefix"], base) if wants_variables else None
@@ -103,20 +107,22 @@ def run(call: Invocation) -> int:
 def _supervise(
     call: Invocation, sidecar: Sidecar, instance: Instance, base: dict[str, str], first: Changed
 ) -> int:
-    name, *arguments = call.flags.trailing
+    name = call.flags.trailing[0]
+    heartbeat = _heartbeat(instance)
+    has_callers = instance.service is not None and heartbeat is None
     events: Events = Events()
     supervisor = Supervisor(
-        # Look the program up in our own PATH, because the configuration may set another.
-        [shutil.which(name) or name, *arguments],
+        call.flags.trailing,
         events,
         base=base,
         grace_s=call["grace"] / 1e9,
         stop_signal=call["stop-signal"],
-        reload_signal=call["reload-signal"],
+        reload_signal=_reload_signal(call, instance),
         say=_say,
         on_running=sidecar.reporter.runs,
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
-        discovery=Restarts(instance, call["drain"] / 1e9, _say) if instance.service else None,
+        discovery=Restarts(instance, call["drain"] / 1e9, _say) if has_callers else None,
+        on_alive=heartbeat.set_running if heartbeat else lambda is_alive: None,
     )
     if not call["once"]:
         following = call["settle"] / 1e9, events.put
@@ -128,6 +134,24 @@ def _supervise(
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
     finally:
         sidecar.ended.set()
+
+
+def _heartbeat(instance: Instance) -> Heartbeat | None:
+    service = instance.service
+    if service is None or not service.has_heartbeat:
+        return None
+    return Heartbeat(instance, service.interval_ns / 1e9, _say)
+
+
+def _reload_signal(call: Invocation, instance: Instance) -> int:
+    """Return the signal for new files, or 0 if the program must restart to show a bad file."""
+    if call["reload-signal"] and instance.follows and not call["check"]:
+        risk = "without -check, a program may ignore a broken file"
+        if instance.id:
+            _say(f"{risk}; so this instance restarts for new files, and gets no -reload-signal")
+            return 0
+        _say(f"warning: {risk}, and then fail at its next start")
+    return int(call["reload-signal"])
 
 
 def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
@@ -162,6 +186,11 @@ def _start(
 @contextmanager
 def _reporting(reporter: Reporter, instance: Instance) -> Iterator[None]:
     """Keep the instance registered, and send its reports, during the block."""
+    if instance.follows and not instance.id:
+        _say(
+            "this command takes no part in rollouts, so a release that breaks its program is not "
+            "rolled back; add -register, or -instance for a service that is registered"
+        )
     with fails_as("Error registering the instance"):
         instance.register()
     try:

@@ -7,7 +7,7 @@ import stat
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 #: Contents, by absolute path.
@@ -27,10 +27,11 @@ def changed_files(files: Files, mode: int) -> Files:
     return {path: body for path, body in files.items() if not is_current(path)}
 
 
-def replace_files(files: Files, mode: int) -> None:
+def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
     """Write temporary files and then rename them, so that a full disk changes no file.
 
-    Raises `OSError`.
+    A replaced file keeps its owner and its group, as far as this user may set them. Raises
+    `OSError`.
     """
     with ExitStack() as stack:
         written = {}
@@ -44,10 +45,20 @@ def replace_files(files: Files, mode: int) -> None:
                 file.write(body)
                 file.flush()
                 if sys.platform != "win32":
+                    if keeps_owner:
+                        _copy_owner(path, descriptor)
                     os.fchmod(descriptor, mode)
                 os.fsync(descriptor)
         for path, beside in written.items():
             beside.replace(path)
+
+
+def _copy_owner(path: Path, descriptor: int) -> None:
+    with suppress(OSError):
+        old = path.stat()
+        with suppress(OSError):  # any member of the group may set the group, only root the owner
+            os.fchown(descriptor, -1, old.st_gid)
+        os.fchown(descriptor, old.st_uid, -1)
 
 
 @contextmanager

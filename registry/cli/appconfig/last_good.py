@@ -52,7 +52,8 @@ class LastGood:
             return
         with self._path("save") as path:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            replace_files(changed_files({path: msgspec.json.encode(result)}, 0o600), 0o600)
+            changed = changed_files({path: msgspec.json.encode(result)}, 0o600)
+            replace_files(changed, 0o600, keeps_owner=False)
 
     def delete(self) -> None:
         with self._path("delete") as path:

@@ -6,17 +6,19 @@ import os
 import re
 import signal
 import socket
-import uuid
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from registry.cli.appconfig.reporting import NOTES_PREFIX, Instance
+from registry.cli.appconfig.reporting import Instance, Registration
 from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import NEW_FILES, Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
 from registry.cli.command import Invocation, UsageError, duration, duration_flag
 from registry.values.text.goflags import Flag, integer, switch
+
+#: In front of the name of a -file, it asks for the references in that file to be filled in.
+_EXPAND = "expand:"
 
 
 def _signal(text: str) -> signal.Signals:
@@ -53,7 +55,12 @@ SHARED = (
     Flag("format", "json, yaml, toml, env or properties. Default: json", default="json"),
     switch("flat", "Write full names instead of a tree."),
     _list("out", "[format=]path", "Write the merged configuration to this file"),
-    _list("file", "name=path", "Write this file of the release, byte for byte"),
+    _list(
+        "file",
+        "[expand:]name=path",
+        "Write this file of the release, byte for byte, or with its ${name} replaced",
+    ),
+    switch("expand", "Replace ${name} in values by that value; ${name|url} escapes it for a URL."),
     Flag("mode", "The permissions of the files; default 0600.", _mode, 0o600),
     _text("check", "command", "Must succeed before a change. {} is a folder with the new files."),
     _text("reload", "command", "Runs after the files have changed."),
@@ -74,10 +81,14 @@ SHARED = (
         "plain",
     ),
     _text("cache-dir", "path", "Default: REGISTRY_CACHE_DIR, or ~/.cache/registry-appconfig"),
-    switch("register", "Keep the instance registered as a service. Needs -port or -health."),
+    switch(
+        "register",
+        "Keep the instance registered. Needs -port or -health, or else -instance and -service.",
+    ),
+    _text("service", "name", "The service of the registered instance; default: APP."),
     Flag("port", "The port of the registered instance.", integer, 0),
     _text("address", "host", "The address of the registered instance; default: its node's."),
-    _text("health", "url", "The URL of its check; default: a TCP check of its port."),
+    _text("health", "url", "The URL of its check; default: a check of its port, or a heartbeat."),
     duration_flag("health-interval", "The interval of its check; default 5s.", 5),
 )
 
@@ -104,7 +115,12 @@ EXEC = (
     Flag(
         "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM
     ),
-    Flag("reload-signal", "Send this signal for new files, instead of a restart.", _signal, 0),
+    Flag(
+        "reload-signal",
+        "Send this signal for new files, instead of a restart. An instance needs -check too.",
+        _signal,
+        0,
+    ),
     switch("once", "Do not restart or signal the program when its configuration changes."),
     switch("pristine", "Do not pass on other environment variables."),
 )
@@ -133,25 +149,31 @@ def validate_exec(call: Invocation) -> None:
 
 
 def instance_of(call: Invocation, app: str, *, follows: bool) -> Instance:
-    _need(call, "port address health", "register")
-    _need(call, "register", "port", "health")
+    _need(call, "port address health service", "register")
+    if call["register"] and not (
+        call["port"] or call["health"] or (call["instance"] and call["service"])
+    ):
+        raise UsageError(
+            "-register needs -port or -health. For a program without a port, such as a worker, "
+            "give -instance=ID and -service=NAME, and list NAME in the manifest's rollout.services"
+        )
     name = call["instance"]
     service = None
     if call["register"]:
         name = name or f"{app}-{socket.gethostname()}-{call['port']}"
-        service = _service(call)
+        service = _service(call, app)
     profiles = [profile for each in call["profile"] for profile in each.split(",") if profile]
     return Instance(call.client, app, profiles, name, call["node"], service, follows)
 
 
-def _service(call: Invocation) -> dict[str, object]:
-    host = call["address"] or "localhost"
-    address = f"[{host}]:{call['port']}" if ":" in host else f"{host}:{call['port']}"
-    check = {"HTTP": call["health"]} if call["health"] else {"TCP": address}
-    # If the sidecar is killed, the agent deregisters its instance after ten critical minutes.
-    check |= {"Interval": f"{call['health-interval']}ns", "DeregisterCriticalServiceAfter": "10m"}
-    check["Notes"] = NOTES_PREFIX + uuid.uuid4().hex
-    return {"Address": call["address"], "Port": call["port"], "Check": check}
+def _service(call: Invocation, app: str) -> Registration:
+    return Registration(
+        name=call["service"] or app,
+        address=call["address"],
+        port=call["port"],
+        health_url=call["health"],
+        interval_ns=call["health-interval"],
+    )
 
 
 def target_of(
@@ -161,8 +183,8 @@ def target_of(
     *,
     starts_program: bool,
 ) -> Target:
-    names = ["format", "flat"] + ([] if starts_program else ["origins", "masked"])
-    style = {name: call[name] for name in names}
+    names = ["format", "flat", "expand"] + ([] if starts_program else ["origins", "masked"])
+    style = {name: call[name] for name in names} | {"skip-nulls": True}
     outputs = [_merged(each, style) for each in call["out"]] + [*map(_whole, call["file"])]
     paths = [each.path for each in outputs]
     is_sidecar = starts_program or call["follow"] or call["check"] or call["reload"]
@@ -173,6 +195,8 @@ def target_of(
     return Target(
         outputs=outputs if outputs or starts_program else [Output(style, None)],
         rules=rules,
+        expands=call["expand"],
+        masks=bool(style.get("masked")),
         mode=call["mode"],
         check=call["check"],
         reload=call["reload"],
@@ -189,10 +213,10 @@ def _merged(text: str, style: Part) -> Output:
 
 
 def _whole(text: str) -> Output:
-    name, _, path = text.partition("=")
+    name, _, path = text.removeprefix(_EXPAND).partition("=")
     if not name:
         raise UsageError("-file needs the name of a file, as in -file=NAME=PATH")
-    return Output({"file": name}, _path(path))
+    return Output({"file": name}, _path(path), expands=text.startswith(_EXPAND))
 
 
 def _path(text: str) -> Path | None:

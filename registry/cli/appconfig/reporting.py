@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import random
 import threading
+import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
+from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
 from registry.cli.appconfig.source import RESPONSE_S, is_outage
@@ -14,13 +17,23 @@ from registry.cli.command import without_unset
 from registry.client import Client, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
-from registry.values.catalog import RESTART_PREFIX
+from registry.values.catalog import CRITICAL, PASSING, RESTART_PREFIX
+from registry.values.text.durations import SECOND
 
 #: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
+#: The most names of variables in each list of a report.
+NAMES_MAX = 5
 #: The check's notes are this prefix and a random id. They tell our registration from that of
 #: another process with the same service id.
 NOTES_PREFIX = "Registration "
+#: A heartbeat expires after two intervals and this time.
+_HEARTBEAT_SLACK_NS = 10 * SECOND
+_HAS_EXITED = {"Status": CRITICAL, "Output": "The program has exited."}
+_UNKNOWN_INSTANCE = (
+    "this instance takes no part in rollouts: it is not registered, or its service is neither "
+    "named like the application nor listed in the manifest's rollout.services"
+)
 
 
 class Report(NamedTuple):
@@ -30,6 +43,40 @@ class Report(NamedTuple):
     digest: str = ""
     error: str = ""
     rejected: int = 0  # the release that `error` is about
+    unfilled: tuple[str, ...] = ()
+    changes_left_out: tuple[str, ...] = ()
+
+
+@dataclass(kw_only=True)
+class Registration:
+    """The service that the sidecar registers. Without a port or a URL, it has a heartbeat."""
+
+    name: str
+    address: str = ""
+    port: int = 0
+    health_url: str = ""
+    interval_ns: int
+    #: The address that clients get if `address` is empty. An agent of 0.11 does not tell it.
+    node_address: str = "localhost"
+    notes: str = field(default_factory=lambda: NOTES_PREFIX + uuid.uuid4().hex)
+
+    @property
+    def has_heartbeat(self) -> bool:
+        return not (self.port or self.health_url)
+
+    @property
+    def check(self) -> dict[str, Any]:
+        # If the sidecar is killed, the agent deregisters its instance after ten critical minutes.
+        check = {"Notes": self.notes, "DeregisterCriticalServiceAfter": "10m"}
+        if self.has_heartbeat:
+            return check | {
+                "Name": "Heartbeat",
+                "TTL": f"{2 * self.interval_ns + _HEARTBEAT_SLACK_NS}ns",
+            }
+        host = self.address or self.node_address
+        target = f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
+        probe = {"HTTP": self.health_url} if self.health_url else {"TCP": target}
+        return check | probe | {"Interval": f"{self.interval_ns}ns"}
 
 
 @dataclass
@@ -44,7 +91,7 @@ class Instance:
     profiles: list[str]
     id: str
     node: str
-    service: dict[str, Any] | None
+    service: Registration | None
     follows: bool
     #: During a restart, the checks that are registered in place of the service's usual check.
     _restart_checks: list[dict[str, Any]] | None = None
@@ -95,9 +142,19 @@ class Instance:
                 self._put(known)
             return is_ours
 
-    def report(self, report: Report) -> None:
+    def beat(self, is_running: bool) -> None:
+        """Renew or fail the heartbeat, unless the instance is no longer ours."""
+        self._keep_registered()
+        with self._mutex:
+            if self._is_wanted and self._is_own(self.checks()):
+                body = {"Status": PASSING} if is_running else _HAS_EXITED
+                path = key_path("/v1/agent/check/update", f"service:{self.id}")
+                self.client.put(path, json_body=body, timeout=RESPONSE_S)
+
+    def report(self, report: Report) -> bool:
+        """Send a report. Returns False if the application has no such instance."""
         if not self.id:
-            return
+            return True
         self._keep_registered()
         fields = {
             "Instance": self.id,
@@ -107,10 +164,13 @@ class Instance:
             "Digest": report.digest,
             "Error": report.error,
             "Rejected": report.rejected,
+            "Unfilled": list(report.unfilled[:NAMES_MAX]),
+            "ChangesLeftOut": list(report.changes_left_out[:NAMES_MAX]),
         }
         body = without_unset(fields) | {"Follows": self.follows}
         path = f"{key_path('/v1/appconfig', self.app)}/running"
-        self.client.put(path, json_body=body, timeout=RESPONSE_S)
+        response = self.client.put(path, json_body=body, timeout=RESPONSE_S)
+        return "x-registry-waiting" not in response.headers
 
     def _keep_registered(self) -> None:
         with self._mutex:
@@ -118,11 +178,22 @@ class Instance:
                 self._put(self.checks())
 
     def _put(self, known: dict[str, Any]) -> None:
-        body = {"ID": self.id, "Name": self.app, **(self.service or {})}
-        if self._restart_checks:
-            del body["Check"]
-            body["Checks"] = self._restart_checks
-        self.client.put("/v1/agent/service/register", json_body=body, timeout=RESPONSE_S)
+        service = self.service
+        assert service is not None
+        checks = self._restart_checks
+        body = {
+            "ID": self.id,
+            "Name": service.name,
+            "Address": service.address,
+            "Port": service.port,
+        }
+        body |= {"Checks": checks} if checks else {"Check": service.check}
+        response = self.client.put("/v1/agent/service/register", json_body=body, timeout=RESPONSE_S)
+        checked = service.check
+        service.node_address = response.headers.get("x-registry-node-address", service.node_address)
+        if service.check != checked:  # check the address that clients get
+            self._put(known)
+            return
         # The check may also be left from a process that was killed during a restart.
         if self.restart_id in known and not self._restart_checks:
             path = key_path("/v1/agent/check/deregister", self.restart_id)
@@ -133,7 +204,7 @@ class Instance:
         """Whether the registration is still ours, and no other process has taken over the id."""
         assert self.service is not None
         notes: str = checks.get(f"service:{self.id}", {}).get("Notes", "")
-        return not notes.startswith(NOTES_PREFIX) or notes == self.service["Check"]["Notes"]
+        return not notes.startswith(NOTES_PREFIX) or notes == self.service.notes
 
     def _is_known(self) -> bool:
         path = key_path("/v1/agent/service", self.id)
@@ -143,7 +214,7 @@ class Instance:
 class Reporter:
     """Sends the newest report from the thread that calls `run`. Any thread may set the report."""
 
-    def __init__(self, send: Callable[[Report], None], say: Callable[[str], None]) -> None:
+    def __init__(self, send: Callable[[Report], bool], say: Callable[[str], None]) -> None:
         self._send = send
         self._say = say
         self._changed = threading.Condition()
@@ -153,7 +224,13 @@ class Reporter:
     def runs(self, change: Changed) -> None:
         """Report that the program runs this release, keeping any rejection of a newer release."""
         with self._changed:
-            self._set(self._report._replace(release=change.release, digest=change.digest))
+            report = self._report._replace(
+                release=change.release,
+                digest=change.digest,
+                unfilled=change.unfilled,
+                changes_left_out=change.changes_left_out,
+            )
+            self._set(report)
 
     def rejects(self, error: str, release: int) -> None:
         """Report that the newest configuration is unusable, and the program keeps its release."""
@@ -196,7 +273,10 @@ class Reporter:
                 report = self._report
             repeat_s = REPEAT_S
             try:
-                self._send(report)
+                # Wait for a repetition, because a program that registers itself needs a moment.
+                if not self._send(report) and is_repeated and said != _UNKNOWN_INSTANCE:
+                    said = _UNKNOWN_INSTANCE
+                    self._say(said)
                 failures = 0
             except RegistryError as error:
                 if is_repeated:
@@ -207,3 +287,31 @@ class Reporter:
                     if said != str(error):
                         said = str(error)
                         self._say(f"cannot report the release, which rollouts need: {said}")
+
+
+class Heartbeat:
+    """Tells the agent from its own thread whether the program of an instance runs."""
+
+    def __init__(self, instance: Instance, interval_s: float, say: Callable[[str], None]) -> None:
+        self._instance = instance
+        self._interval_s = max(interval_s, 1.0)
+        self._say = say
+        self._states: SimpleQueue[bool] = SimpleQueue()
+        threading.Thread(target=self._run, name="heartbeat", daemon=True).start()
+
+    def set_running(self, is_running: bool) -> None:
+        self._states.put(is_running)
+
+    def _run(self) -> None:
+        is_running = self._states.get()
+        has_failed = False
+        while True:
+            try:
+                self._instance.beat(is_running)
+                has_failed = False
+            except RegistryError as error:
+                if not has_failed:
+                    self._say(f"cannot send the heartbeat: {error}")
+                has_failed = True
+            with suppress(Empty):
+                is_running = self._states.get(timeout=self._interval_s)

@@ -147,7 +147,7 @@ class Restarts:
         if phase is _Phase.SERVING:
             return None
         assert self._instance.service is not None
-        usual = self._instance.service["Check"]
+        usual = self._instance.service.check
         interval_s = max(parse_duration(usual["Interval"]) / SECOND, _INTERVAL_S)
         failures = math.ceil(self._grace_s / interval_s) + 1
         own = {"CheckID": f"service:{self._instance.id}", "FailuresBeforeCritical": failures}

@@ -11,6 +11,7 @@ it, and all of them end with this process (`registry.programs`).
 
 from __future__ import annotations
 
+import shutil
 import signal
 import sys
 import time
@@ -22,14 +23,14 @@ from types import FrameType
 from typing import Protocol
 
 from registry.cli.processes import handled_by, signals_named
-from registry.programs.program import Program
+from registry.programs.program import Program, inherited_descriptors
 
-#: Signals that are forwarded to the program.
-FORWARDED = signals_named("HUP", "INT", "QUIT", "TERM", "USR1", "USR2")
+#: Signals that end the program and this command, as the stop signal does.
+ENDING = signals_named("INT", "TERM")
+#: Signals that are only passed on to the program.
+PASSED_ON = signals_named("HUP", "QUIT", "USR1", "USR2", "WINCH")
 #: Signals that a terminal sends to its whole foreground process group.
-KEYBOARD = signals_named("INT", "QUIT")
-#: Signals after which the program is not restarted.
-ENDING = signals_named("INT", "QUIT", "TERM")
+FROM_TERMINAL = signals_named("INT", "QUIT", "WINCH")
 
 #: If the program fails during a rollout, how long to wait for the release to be rolled back.
 ROLL_BACK_S = 30.0
@@ -64,6 +65,8 @@ class Changed:
     digest: str = ""
     has_new_files: bool = False
     is_canary: bool = False
+    unfilled: tuple[str, ...] = ()  # the names in -env that no value fills
+    changes_left_out: tuple[str, ...] = ()  # changed values that the program does not get
 
 
 Event = Ended | Signalled | Drained | Changed
@@ -84,8 +87,9 @@ class Supervisor:
     """Keeps one program running. `say` receives a line for each restart, with the reason.
 
     `on_running` receives a change once the program runs with it. With a `reload_signal`, only new
-    variables restart the program. `on_failure` receives "exited" and the release if the program
-    fails during a rollout, and ("", 0) once it has another configuration.
+    variables restart the program. `on_alive` learns of each start, and of each unwanted exit.
+    `on_failure` receives "exited" and the release if the program fails during a rollout, and ("",
+    0) once it has another configuration.
 
     SIGTERM and a restart stop the program in the same way: the instance leaves `discovery`, the
     program gets `stop_signal`, and it is killed after `grace_s`.
@@ -102,6 +106,7 @@ class Supervisor:
         say: Callable[[str], None],
         reload_signal: int = 0,
         on_running: Callable[[Changed], None] = lambda change: None,
+        on_alive: Callable[[bool], None] = lambda is_alive: None,
         on_failure: Callable[[str, int], None] | None = None,
         discovery: Discovery | None = None,
     ) -> None:
@@ -115,7 +120,11 @@ class Supervisor:
         self._newest = Changed({})
         self._reload_signal = reload_signal
         self._on_running = on_running
+        self._on_alive = on_alive
         self._on_failure = on_failure
+        self._ending = {*ENDING, stop_signal}
+        #: The signals that were passed on to the running program, and when.
+        self._passed_at: dict[int, float] = {}
         self._discovery = discovery
         self._is_ending = False
         self._is_stopping = False
@@ -129,7 +138,8 @@ class Supervisor:
         Raises `OSError` if it cannot be started.
         """
         # Leave ignored signals ignored, as they are under nohup and in background jobs.
-        heeded = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]
+        caught = {*PASSED_ON, *map(signal.Signals, self._ending)} - {*signals_named("KILL", "STOP")}
+        heeded = [each for each in caught if signal.getsignal(each) is not signal.SIG_IGN]
         with handled_by(self._signalled, *heeded):
             return self._supervise(first)
 
@@ -153,8 +163,13 @@ class Supervisor:
                 self._take(event, program)
             else:
                 status = _status(program.wait())
+                if status == 0 and program.has_left_processes and not self._is_stopping:
+                    self._say(
+                        "the program has gone into the background, so it was stopped; "
+                        "make it stay in the foreground"
+                    )
                 is_done = status == 0 and self._newest is first  # a job that simply finished
-                if self._is_ending or is_done:
+                if self._is_ending or is_done or self._has_ended_on_signal(status):
                     return status
                 if not self._is_stopping and not self._is_rolled_back(status):
                     return status
@@ -163,6 +178,13 @@ class Supervisor:
                 program = self._start(self._newest)
                 if self._discovery:
                     self._discovery.rejoin()
+
+    def _has_ended_on_signal(self, status: int) -> bool:
+        """Whether a signal that was passed on has ended the program, and so no release has."""
+        if status - 128 in self._passed_at:
+            return True
+        since = time.monotonic() - self._grace_s  # a program may also exit in good order
+        return not self._is_stopping and any(at > since for at in self._passed_at.values())
 
     def _is_rolled_back(self, status: int) -> bool:
         """Report a release under trial as failed, and return whether another one arrives in time.
@@ -176,11 +198,12 @@ class Supervisor:
         deadline = time.monotonic() + ROLL_BACK_S
         reason = f"release {release} is rejected: the program has exited with status {status}"
         self._say(f"{reason}; it restarts after a rollback or a newer release")
+        self._on_alive(False)
         self._on_failure("exited", release)
         with suppress(Empty):
             while True:
                 event = self._events.get(timeout=max(0.0, deadline - time.monotonic()))
-                if isinstance(event, Signalled) and event.number in ENDING:
+                if isinstance(event, Signalled) and event.number in self._ending:
                     break
                 if isinstance(event, Changed):
                     self._newest = event
@@ -190,14 +213,21 @@ class Supervisor:
 
     def _take_signal(self, number: int, program: Program) -> None:
         was_ending = self._is_ending
-        self._is_ending = was_ending or number in ENDING
-        if number != signal.SIGTERM:
-            if not (self._on_terminal and number in KEYBOARD):
-                program.send_signal(number)
+        self._is_ending = was_ending or number in self._ending
+        if number not in (signal.SIGTERM, self._stop_signal):
+            self._pass_on(number, program)
         elif was_ending:  # a second signal ends the wait for the callers
             self._send_stop_signal(program)
         elif not self._is_stopping:
             self._stop(program)
+
+    def _pass_on(self, number: int, program: Program) -> None:
+        self._passed_at[number] = time.monotonic()
+        if not (self._on_terminal and number in FROM_TERMINAL):
+            program.send_signal(number)
+        if number == signal.SIGINT and self._kill_at is None:
+            self._is_stopping = True
+            self._kill_at = time.monotonic() + self._grace_s
 
     def _stop(self, program: Program) -> None:
         self._is_stopping = True
@@ -237,14 +267,23 @@ class Supervisor:
             self._stop(program)
 
     def _start(self, change: Changed) -> Program:
+        def started() -> None:
+            self._on_alive(True)
+            self._on_running(change)
+
         self._newest = change
+        self._passed_at.clear()
         return Program(
             self._words,
+            # Look the program up in our own PATH, because the configuration may set another.
+            executable=shutil.which(self._words[0]),
             environment={**self._base, **change.variables},
             stdin=0,
+            inherited=inherited_descriptors(),
+            stop_signal=self._stop_signal,
             shares_terminal=self._on_terminal,
             grace_s=self._grace_s,
-            on_start=lambda: self._on_running(change),
+            on_start=started,
             on_end=lambda: self._events.put(Ended()),
         )
 

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from registry.api_objects.variables import OfferedVariables
 from registry.cli.appconfig.files import Files, changed_files, preview, replace_files
 from registry.cli.appconfig.source import Part, Result, Unusable
 from registry.cli.appconfig.supervisor import Changed
-from registry.cli.appconfig.variables import VariableRules, without_credentials
+from registry.cli.appconfig.variables import Choice, VariableRules, without_credentials
+from registry.errors import InvalidInput, closest_name, did_you_mean
 from registry.programs.guardian import now
-from registry.programs.program import GRACE_S, Program
+from registry.programs.program import GRACE_S, Program, inherited_environment
 from registry.values.text.quote import first_few
+from registry.values.text.references import expanded, names_in
 
 #: In a check command, the directory with the new files.
 NEW_FILES: Final = "{}"
@@ -37,8 +39,15 @@ class Output(NamedTuple):
 
     part: Part
     path: Path | None
+    expands: bool = False  # whether the references in this whole file are filled in
 
-    def content(self, body: bytes) -> bytes:
+    def content(self, body: bytes, texts: Mapping[str, str]) -> bytes:
+        """Return what to write. `texts` are the values for references. Raises `Unusable`."""
+        if self.expands:
+            try:
+                return expanded(_text(body), texts).encode(errors="surrogateescape")
+            except InvalidInput as error:
+                raise Unusable(f"{self.part['file']} {error}") from error
         if "file" in self.part:
             return body
         if self.part["format"] == "json":
@@ -52,7 +61,9 @@ class Target:
 
     outputs: Sequence[Output]
     rules: VariableRules | None
+    expands: bool  # whether the references in variables are filled in
     mode: int
+    masks: bool  # whether secrets are hidden
     check: str
     reload: str
     command_timeout_s: float
@@ -61,13 +72,20 @@ class Target:
     say: Callable[[str], None]
     _files: Files = field(default_factory=dict)  # as last installed
     _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
-    _left_out: Mapping[str, list[str]] = field(default_factory=dict)
+    _offered: OfferedVariables = field(default_factory=dict)  # as last installed
+    _changes_left_out: tuple[str, ...] = ()
+    _remarks: Collection[str] = ()  # as last said
     _owes_reload: bool = False
 
     @property
     def parts(self) -> list[Part]:
-        variables: list[Part] = [{"format": "variables"}] if self.rules else []
-        return [each.part for each in self.outputs] + variables
+        """What to fetch: the outputs, then the values for whole files, and the variables last."""
+        parts = [each.part for each in self.outputs]
+        if any(each.expands for each in self.outputs):
+            parts.append({"format": "texts", "masked": self.masks})
+        if self.rules:
+            parts.append({"format": "variables", "skip-nulls": True, "expand": self.expands})
+        return parts
 
     @property
     def prints(self) -> bool:
@@ -75,21 +93,35 @@ class Target:
 
     def apply(self, result: Result) -> Changed:
         """Install a fetched configuration, and return what has changed. Raises `Unusable`."""
-        variables = self._choose_variables(result.bodies[-1])
+        bodies = list(zip(self.outputs, result.bodies, strict=False))
+        texts = {}
+        if templates := [_text(body) for output, body in bodies if output.expands]:
+            texts = _decoded(result.bodies[len(bodies)], dict[str, str])
+        offered = _decoded(result.bodies[-1], OfferedVariables) if self.rules else {}
+        choice = self._choose(offered, [name for each in templates for name in names_in(each)])
+        variables = choice.variables
         files = {}
-        for output, body in zip(self.outputs, result.bodies, strict=False):
+        for output, body in bodies:
             if output.path:
-                files[output.path] = output.content(body)
+                files[output.path] = output.content(body, texts)
             else:
-                sys.stdout.buffer.write(output.content(body))
+                sys.stdout.buffer.write(output.content(body, texts))
                 sys.stdout.buffer.flush()
         try:
             is_new = self._install(files, variables)
         except OSError as error:
             raise Unusable(f"cannot write the files: {error}", "write-failed") from error
         self._files = files
+        self._note_changes_left_out(offered, choice)
         self._variables = variables
-        return Changed(variables, result.release, result.digest, is_new and not self.reload)
+        return Changed(
+            variables,
+            result.release,
+            result.digest,
+            is_new and not self.reload,
+            unfilled=tuple(choice.unfilled),
+            changes_left_out=self._changes_left_out,
+        )
 
     def _install(self, files: Files, variables: Mapping[str, str]) -> bool:
         """Run -check, write the files and run -reload. Return whether the files have changed."""
@@ -130,7 +162,7 @@ class Target:
         stop_at = now() + self.command_timeout_s
         with Program(
             ["/bin/sh", "-c", command],
-            environment={**without_credentials(os.environ), **variables},
+            environment={**without_credentials(inherited_environment()), **variables},
             output=2,
             keeps_background=kind == "reload",
             deadline=(stop_at, stop_at + GRACE_S),
@@ -142,17 +174,51 @@ class Target:
         if status:
             raise Unusable(f"the {kind} command failed with status {status}", f"{kind}-failed")
 
-    def _choose_variables(self, body: bytes) -> Mapping[str, str]:
+    def _choose(self, offered: OfferedVariables, references: Iterable[str]) -> Choice:
+        """Choose the variables, and say what is new about those that are not set."""
         if not self.rules:
-            return {}
-        try:
-            offered = msgspec.json.decode(body, type=dict[str, str | None])
-        except msgspec.DecodeError as error:
-            raise Unusable("the answer has no variables; is this an agent's address?") from error
-        chosen, left_out = self.rules.choose(offered)
-        for reason, names in left_out.items():
-            if names != self._left_out.get(reason):
-                shown = first_few([ascii(name[:100])[1:-1] for name in names], _NAMES_SHOWN_MAX)
-                self.say(f"left out ({reason}): {shown}")
-        self._left_out = left_out
-        return chosen
+            return Choice({}, {}, [])
+        words = {_words_of(name.partition("[")[0]) for name in references}
+        choice = self.rules.choose(offered, [name for name in offered if _words_of(name) in words])
+        by_reason: dict[str, list[str]] = {}
+        for name, reason in choice.left_out.values():
+            by_reason.setdefault(reason, []).append(name)
+        remarks = [f"left out ({reason}): {_shown(names)}" for reason, names in by_reason.items()]
+        for name in choice.unfilled:
+            hint = did_you_mean(closest_name(name, offered))
+            remarks.append(f"-env has {name}, but no value of the application fills it{hint}")
+        for remark in remarks:
+            if remark not in self._remarks:
+                self.say(remark)
+        self._remarks = remarks
+        return choice
+
+    def _note_changes_left_out(self, offered: OfferedVariables, choice: Choice) -> None:
+        """Name the values that this configuration changes, but that the program does not get."""
+        has_all_values = any("file" not in each.part for each in self.outputs)
+        if self._variables is not None and offered != self._offered and not has_all_values:
+            changed = [name for name in choice.left_out if offered[name] != self._offered.get(name)]
+            self._changes_left_out = tuple(changed)
+            if changed:
+                self.say(f"changed, but not passed on to the program: {_shown(changed)}; see -env")
+        self._offered = offered
+
+
+def _text(body: bytes) -> str:
+    return body.decode(errors="surrogateescape")
+
+
+def _decoded(body: bytes, kind: Any) -> Any:
+    try:
+        return msgspec.json.decode(body, type=kind)
+    except msgspec.DecodeError as error:
+        raise Unusable("the answer has no values; is this an agent's address?") from error
+
+
+def _words_of(name: str) -> tuple[str, ...]:
+    """Return what the name of a setting has in common with that of its variable."""
+    return tuple(re.findall("[A-Z0-9]+", name.upper()))
+
+
+def _shown(names: Iterable[str]) -> str:
+    return first_few([ascii(name[:100])[1:-1] for name in names], _NAMES_SHOWN_MAX)

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
+from registry.api_objects.variables import OfferedVariables
 from registry.cli.appconfig.source import Unusable
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
@@ -58,6 +59,20 @@ def without_credentials(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environment.items() if not _CREDENTIAL.fullmatch(name)}
 
 
+class Choice(NamedTuple):
+    """What `VariableRules` has decided about the variables of one configuration."""
+
+    variables: dict[str, str]
+    #: By the offered name: the name that the variable would have had, and why it is not set.
+    left_out: dict[str, tuple[str, str]]
+    #: The names and patterns of -env that no value fills.
+    unfilled: list[str]
+
+
+def _is_like(name: str, pattern: str) -> bool:
+    return name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
+
+
 @dataclass(frozen=True)
 class VariableRules:
     """Decides which variables a release may set, and under which names.
@@ -70,29 +85,35 @@ class VariableRules:
     prefix: str
     inherited: Mapping[str, str]
 
-    def choose(
-        self, offered: Mapping[str, str | None]
-    ) -> tuple[dict[str, str], dict[str, list[str]]]:
-        """Return the variables to set, and the skipped names grouped by reason.
+    def choose(self, offered: OfferedVariables, delivered: Collection[str]) -> Choice:
+        """Sort the offered variables. Raises `Unusable` if one that is allowed cannot be set.
 
-        Raises `Unusable`.
+        `delivered` are the variables whose values reach the program through a whole file.
         """
         chosen: dict[str, str] = {}
-        left_out: dict[str, list[str]] = {}
-        for given, value in offered.items():
+        skipped: dict[str, tuple[str, str]] = {}
+        used = set(delivered)
+        for given, offer in offered.items():
             name = given if self._matches(given) else self.prefix + given
             if reason := self._name_error(name):
-                left_out.setdefault(reason, []).append(name)
-            elif value is None:
+                skipped[given] = name, reason
+            elif offer is None:
                 raise Unusable(f"two values map to the variable {name[:100]}; rename one")
-            else:
-                chosen[name] = value
+            elif isinstance(offer, str):
+                chosen[name] = offer
+            elif offer.error:
+                raise Unusable(offer.error)
+            elif offer.value is not None:
+                chosen[name] = offer.value
+                used.update(offer.uses)
         _validate_values(chosen)
-        return chosen, left_out
+        left_out = {given: each for given, each in skipped.items() if given not in used}
+        names = [*offered, *(self.prefix + each for each in offered)]
+        unfilled = [each for each in self.allowed if not any(_is_like(it, each) for it in names)]
+        return Choice(chosen, left_out, unfilled)
 
     def _matches(self, name: str) -> bool:
-        namespaces = tuple(each[:-1] for each in self.allowed if each.endswith("*"))
-        return name in self.allowed or name.startswith(namespaces)
+        return any(_is_like(name, each) for each in self.allowed)
 
     def _name_error(self, name: str) -> str | None:
         if not (self.prefix or self._matches(name)):

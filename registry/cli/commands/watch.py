@@ -6,9 +6,9 @@ If the program fails, the command ends. With `-stream`, it follows `/v1/stream` 
 
 from __future__ import annotations
 
-import os
 import random
 import re
+import signal
 import time
 from contextlib import suppress
 from typing import Any
@@ -30,7 +30,12 @@ from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Response, Settings, token_of
 from registry.enums import WatchKind
 from registry.errors import RegistryError
-from registry.programs.program import Program, user_shell
+from registry.programs.program import (
+    Program,
+    inherited_descriptors,
+    inherited_environment,
+    user_shell,
+)
 from registry.programs.start_errors import NOT_STARTED_STATUSES, indirect_start_error, start_error
 from registry.runtime.backoff import retry_pause_s
 from registry.values.text.goflags import BOOLEANS, Flag, switch
@@ -286,12 +291,15 @@ def _run_child(call: Invocation, text: str, index: int) -> None:
     words = call.arguments
     if call["shell"]:
         words = [user_shell(), "-c", " ".join(words)]
-    environment = {**os.environ, "CONSUL_INDEX": str(index), "REGISTRY_INDEX": str(index)}
+    environment = inherited_environment()
+    environment |= {"CONSUL_INDEX": str(index), "REGISTRY_INDEX": str(index)}
     try:
         with Program(
             words,
             environment=environment,
             stdin=f"{text}\n".encode(),
+            inherited=inherited_descriptors(),
+            stop_signal=signal.SIGTERM,
             shares_terminal=True,
             keeps_background=True,
         ) as program:

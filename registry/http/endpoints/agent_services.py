@@ -411,6 +411,8 @@ def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
 
 # Registering
 
+NODE_ADDRESS_HEADER = "X-Registry-Node-Address"
+
 
 @routes.put(
     "/v1/agent/service/register",
@@ -419,9 +421,13 @@ def _with_reason(response: ApiResponse, reason: str) -> ApiResponse:
     NO_SCRIPTS,
     ErrorResponse(500, "ServiceTaggedAddresses['…'] …"),
     WRITE_EACH,
+    SuccessResponse(headers=(NODE_ADDRESS_HEADER,)),
 )
-async def register(request: ApiRequest) -> None:
-    """Register a service with this agent."""
+async def register(request: ApiRequest) -> ApiResponse:
+    """Register a service with this agent.
+
+    `X-Registry-Node-Address` is the address that clients get for a service without its own.
+    """
     definition = await _read_definition(request)
     replace = _REPLACE.of(request)
     local = request.agent.local
@@ -436,6 +442,7 @@ async def register(request: ApiRequest) -> None:
     await change_local(request, add, *definition.checks)
     for warning in warning_lines(map(of_warning, service_warnings(definition))):
         logger.warning("%s", warning)
+    return ApiResponse(headers=[(NODE_ADDRESS_HEADER, request.agent.config.advertise_addr)])
 
 
 async def _read_definition(request: ApiRequest) -> ServiceDefinition:

@@ -148,7 +148,7 @@ def test_a_signal_during_a_restart_ends_the_program(tmp_path: Path) -> None:
 
 def test_an_unreachable_agent_delays_no_restart() -> None:
     client = Client(Settings(address=f"127.0.0.1:{free_ports(1)[0]}"))
-    service = {"Check": {"Interval": "5s", "DeregisterCriticalServiceAfter": "10m"}}
+    service = reporting.Registration(name="web", port=80, interval_ns=5 * 10**9)
     instance = reporting.Instance(client, "web", [], "web-1", "", service, follows=True)
     instance.register()
     may_stop = threading.Event()
@@ -587,20 +587,26 @@ def test_render_prints_json_without_escapes_for_html(
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-def test_a_report_is_repeated_also_after_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    def send(report: object) -> None:
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_report_is_repeated_also_after_a_refusal(
+    monkeypatch: pytest.MonkeyPatch, is_known: bool
+) -> None:
+    def send(report: object) -> bool:
         sent.append(report)
         if len(sent) == 2:
             raise ApiError(403, "Permission denied")
         if len(sent) == 3:
             reporter.close()
+        return is_known
 
     sent: list[object] = []
+    said: list[str] = []
     monkeypatch.setattr(reporting, "REPEAT_S", 0)
-    reporter = reporting.Reporter(send, pytest.fail)
+    reporter = reporting.Reporter(send, said.append)
     reporter.runs(Changed({}, 7, "d"))
     reporter.run()
-    assert sent == [(7, "d", "", 0)] * 3
+    assert sent == [reporting.Report(7, "d")] * 3
+    assert ["no part in rollouts" in each for each in said] == [True] * (not is_known)
 
 
 def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> None:

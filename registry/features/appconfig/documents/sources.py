@@ -39,3 +39,5 @@ class Style(msgspec.Struct, frozen=True):
     format: str = "json"
     is_flat: bool = False
     has_origins: bool = False
+    expands: bool = False  # whether references such as `${name}` are filled in
+    skips_nulls: bool = False  # whether null sets no environment variable, instead of an empty one

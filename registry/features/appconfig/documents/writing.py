@@ -11,6 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
+from registry.api_objects.variables import OfferedVariables, VariableObject
+from registry.features.appconfig.documents.expanding import expand, texts_by_name
 from registry.features.appconfig.documents.json_format import write_json
 from registry.features.appconfig.documents.layering import Node, leaves_in
 from registry.features.appconfig.documents.line_formats import write_env, write_properties
@@ -23,6 +25,7 @@ from registry.features.appconfig.documents.values import (
     BYTES_MAX,
     Dialect,
     Unwritable,
+    bare,
     secrets_in,
     text_of,
 )
@@ -51,10 +54,14 @@ def write(configuration: Configuration, style: Style) -> bytes:
 
     Raises `Unwritable`, as all functions of this module do.
     """
+    if style.expands:
+        texts = texts_by_name(configuration.nodes)
+        for node in configuration.nodes:
+            expand(node, texts)
     if style.format == "properties":
         data = write_properties(properties(configuration))
     elif style.format == "env":
-        data = write_env(environment(configuration))
+        data = write_env(environment(configuration, skips_nulls=style.skips_nulls))
     else:
         data = _TREE_WRITERS[style.format](_shaped(configuration, style))
     if len(data) > BYTES_MAX:
@@ -158,25 +165,52 @@ def _unique(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
-def environment(configuration: Configuration) -> dict[str, str]:
+def environment(configuration: Configuration, *, skips_nulls: bool = False) -> dict[str, str]:
     """Return environment variables: `db.pool` as `DB_POOL`, names from env files unchanged.
 
     If an env file and another file set one variable, the higher layer wins.
     """
-    found, clashes = _environment(configuration)
+    found, owners, clashes = _environment(configuration)
     if clashes:
         variable, names = next(iter(clashes.items()))
         raise Unwritable(f"{names} both map to the variable {variable}")
+    if skips_nulls:
+        return {name: text for name, text in found.items() if bare(owners[name].value) is not None}
     return found
 
 
-def offered_variables(configuration: Configuration) -> dict[str, str | None]:
-    """Like `environment`, but a variable with conflicting values is None instead of an error."""
-    found, clashes = _environment(configuration)
-    return {name: None if name in clashes else text for name, text in found.items()}
+def offered_variables(configuration: Configuration, style: Style) -> OfferedVariables:
+    """Like `environment`, but a fault concerns only its variable, which the host may leave out."""
+    dialect = configuration.layers.dialect
+    errors: dict[str, str] = {}
+    used: dict[str, list[str]] = {}
+    variables_of: dict[str, list[str]] = {}
+    if style.expands:
+        texts = texts_by_name(configuration.nodes)
+        for node in configuration.nodes:
+            variables_of[node.name] = [name for name, _ in _variables(node, dialect)]
+            try:
+                used[node.name] = expand(node, texts)
+            except Unwritable as error:
+                errors[node.name] = str(error)
+
+    def offer(text: str, node: Node) -> str | VariableObject:
+        if node.name in errors:
+            return VariableObject(error=errors[node.name])
+        if style.skips_nulls and bare(node.value) is None:
+            return VariableObject()
+        settings = {name.partition("[")[0] for name in used.get(node.name, ())}
+        uses = sorted(name for each in settings for name in variables_of.get(each, ()))
+        return VariableObject(text, uses=tuple(uses)) if uses else text
+
+    found, owners, clashes = _environment(configuration)
+    return {name: None if name in clashes else offer(found[name], owners[name]) for name in found}
 
 
-def _environment(configuration: Configuration) -> tuple[dict[str, str], dict[str, str]]:
+def _environment(
+    configuration: Configuration,
+) -> tuple[dict[str, str], dict[str, Node], dict[str, str]]:
+    """Return, by variable: its text, the node that sets it, and the names that clash in it."""
     found: dict[str, str] = {}
     clashes: dict[str, str] = {}
     owners: dict[str, Node] = {}
@@ -190,7 +224,7 @@ def _environment(configuration: Configuration) -> tuple[dict[str, str], dict[str
             if node.layer >= owner.layer:
                 found[variable] = text
                 owners[variable] = node
-    return found, clashes
+    return found, owners, clashes
 
 
 def _variables(node: Node, dialect: Dialect) -> Iterator[tuple[str, str]]:

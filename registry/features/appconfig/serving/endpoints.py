@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from registry.acl.filtering import Filtered
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
+from registry.api_objects.variables import EXPANDED_HEADER
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
@@ -27,7 +28,7 @@ from registry.features.appconfig.serving.recording import (
     Outcome,
 )
 from registry.features.appconfig.serving.rejections import describe_rejection
-from registry.features.appconfig.serving.rendering import VARIABLES, as_document
+from registry.features.appconfig.serving.rendering import TEXTS, VARIABLES, as_document
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
 from registry.features.appconfig.store.reports import Report
@@ -67,7 +68,7 @@ DIGEST_HEADER: Final = "X-Registry-Digest"
 SECRETS_HEADER: Final = "X-Registry-Secrets"
 WAITING_HEADER: Final = "X-Registry-Waiting"
 
-_FORMATS: Final = {**MEDIA, VARIABLES: JSON_MEDIA}
+_FORMATS: Final = {**MEDIA, VARIABLES: JSON_MEDIA, TEXTS: JSON_MEDIA}
 _FILE_MEDIA: Final = "application/octet-stream"
 
 _APP: Final = argument("app", "The application.", "Missing application name")
@@ -97,7 +98,8 @@ _UNKNOWN_FORMAT: Final = ErrorResponse(400, "unknown format: …; known formats:
 _FORMAT: Final = Parameter(
     "format",
     "The output format. `variables` is a JSON object with the environment variables; one "
-    "to which two values map is null.",
+    "to which two values map is null. `texts` is a JSON object with each value as text, by its "
+    "full name.",
     one_of(*_FORMATS),
     errors=(_UNKNOWN_FORMAT,),
 )
@@ -121,17 +123,27 @@ _MASKED: Final = QueryFlag(
     "For people, not for programs: a value that contains a secret is `<hidden>`, and has `Masked` "
     "with `origins`. It does not need read-secret, and is no report.",
 )
+_EXPAND: Final = QueryFlag(
+    "expand",
+    "Replace `${name}` in the values, as `appconfig render -expand` does. In `variables`, a value "
+    "with references is an object: its `Value` and the variables that it `Uses`, or an `Error`.",
+)
+_SKIP_NULLS: Final = QueryFlag(
+    "skip-nulls",
+    "Null sets no variable, instead of an empty one. `env` omits it, and `variables` has `{}`.",
+)
 _KNOWN: Final = Parameter(
     "If-None-Match",
     "Answer 304 if the configuration still has this ETag. With `index`, only a different "
     "configuration or release ends the wait.",
     location="header",
 )
-_FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED)
+_FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED, _EXPAND, _SKIP_NULLS)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
+    EXPANDED_HEADER,
 )
 _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values()), _FILE_MEDIA)
 
@@ -176,7 +188,8 @@ def _form(request: ApiRequest) -> Form:
     is_masked = _MASKED.of(request)
     if not _FILE.is_in(request):
         name = _FORMAT.of(request) or "json"
-        style = Style(name, _FLAT.of(request), _ORIGINS.of(request))
+        flags = (_FLAT, _ORIGINS, _EXPAND, _SKIP_NULLS)
+        style = Style(name, *(each.of(request) for each in flags))
         return _document_form(style, is_masked)
     file = _FILE.of(request)
     if not (0 < len(file) <= NAMES_BYTES_MAX and is_printable(file)):
@@ -192,7 +205,8 @@ def _document_form(style: Style, is_masked: bool) -> Form:
         raise _UNKNOWN_FORMAT.error(name, ", ".join(_FORMATS))
     if style.has_origins and name not in ("json", "yaml"):
         raise _NO_ORIGINS.error()
-    return Form(as_document, style, is_masked, respond=partial(_response, _FORMATS[name]))
+    respond = partial(_expanded_response if style.expands else _response, _FORMATS[name])
+    return Form(as_document, style, is_masked, respond=respond)
 
 
 def _response(media: str, reading: Reading) -> ApiResponse:
@@ -201,6 +215,12 @@ def _response(media: str, reading: Reading) -> ApiResponse:
     if rendering.status != 200:
         raise HttpError(rendering.status, rendering.body.decode(), tuple(headers))
     return ApiResponse(200, rendering.body, media, headers, is_json=media == JSON_MEDIA)
+
+
+def _expanded_response(media: str, reading: Reading) -> ApiResponse:
+    response = _response(media, reading)
+    response.headers.append((EXPANDED_HEADER, "true"))
+    return response
 
 
 def _file_response(reading: Reading) -> ApiResponse:

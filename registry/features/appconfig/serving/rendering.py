@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 #: The name of the output format that is a JSON object of environment variables.
 VARIABLES: Final = "variables"
+#: The name of the output format that is a JSON object of all that a reference can name.
+TEXTS: Final = "texts"
 #: The name of the output format that is a JSON object of Spring properties.
 SPRING: Final = "spring"
 #: Like `SPRING`, but as a list with one entry for each file.
@@ -38,13 +40,15 @@ def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> W
     from registry.features.appconfig.documents.merging import merge
 
     configuration = merge(unpacked(sources))
+    digest = configuration.digest  # of the values as they are stored: `write` may expand them
+    secrets = sorted(configuration.secrets)
     body = write(configuration)
-    digest = configuration.digest
     tag = digest_of(digest.encode() + body)[:32]
-    return Written(body, digest, tag, sorted(configuration.secrets))
+    return Written(body, digest, tag, secrets)
 
 
 def as_document(sources: list[Source], style: Style) -> Written:
+    from registry.features.appconfig.documents.expanding import texts_by_name
     from registry.features.appconfig.documents.writing import (
         offered_variables,
         property_source,
@@ -57,5 +61,9 @@ def as_document(sources: list[Source], style: Style) -> Written:
     if style.format == SPRING_SOURCES:
         return written(sources, property_sources)
     if style.format == VARIABLES:
-        return written(sources, lambda merged: msgspec.json.encode(offered_variables(merged)))
+        return written(
+            sources, lambda merged: msgspec.json.encode(offered_variables(merged, style))
+        )
+    if style.format == TEXTS:
+        return written(sources, lambda merged: msgspec.json.encode(texts_by_name(merged.nodes)))
     return written(sources, lambda merged: write(merged, style))

@@ -1,0 +1,20 @@
+"""What the agent offers to `appconfig exec` as environment variables."""
+
+from __future__ import annotations
+
+import msgspec
+
+#: The header with which an agent confirms `?expand`. Version 0.11 ignores that parameter.
+EXPANDED_HEADER = "X-Registry-Expanded"
+
+
+class VariableObject(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """A variable that is more than a text: its value is null, or it has references."""
+
+    value: str | None = None
+    error: str = ""  # why its references cannot be filled in
+    uses: tuple[str, ...] = ()  # the variables whose values were inserted
+
+
+#: Variables by name. None stands for a variable to which two values map.
+OfferedVariables = dict[str, str | VariableObject | None]

@@ -1,0 +1,235 @@
+"""Under `appconfig exec`, a program starts and stops as it would without it, and is tried first."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from registry.client import Client
+from registry.testing.agent_thread import agent_thread
+from registry.testing.ports import free_ports
+from registry.testing.process import wait_until
+from support.platforms.linux import needs_linux
+
+pytestmark = [pytest.mark.slow, needs_linux("subreapers, and further loopback addresses")]
+
+NODE_ADDRESS = "127.0.0.7"
+MANIFEST = "rollout: {services: [web-worker], bake: 2s, timeout: 60s}"
+WORKER = "-register", "-service=web-worker", "-instance=worker-1", "-health-interval=1s"
+
+#: Notes its start and some signals, and exits on the value "fatal".
+NOTES = """
+[ "$A" = fatal ] && exit 3
+for name in QUIT HUP WINCH; do trap "echo $name >> log" $name; done
+echo "started $A" >> log
+while :; do sleep 0.02; done
+"""
+
+Start = Callable[..., subprocess.Popen[bytes]]
+
+
+@pytest.fixture
+def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    with agent_thread(config={"bind_addr": NODE_ADDRESS}) as agent:
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.client.settings.address)
+        monkeypatch.setenv("REGISTRY_CACHE_DIR", str(tmp_path / "cache"))
+        Path("log").touch()
+        release(agent.client, "1")
+        yield agent.client
+
+
+@pytest.fixture
+def start(agent: Client) -> Iterator[Start]:
+    def heed_signals() -> None:  # a test run in the background ignores these
+        for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
+            signal.signal(number, signal.SIG_DFL)
+
+    def start(*words: str, prefix: tuple[str, ...] = (), **options: Any) -> subprocess.Popen[bytes]:
+        command = sys.executable, "-m", "registry", "appconfig", "exec", "web", "-settle=0"
+        with Path("said").open("w") as said:
+            options |= {"stdin": subprocess.DEVNULL, "stderr": said, "preexec_fn": heed_signals}
+            process = subprocess.Popen([*prefix, *command, "-env=A", *words], **options)
+        stack.enter_context(process)
+        stack.callback(process.terminate)
+        return process
+
+    with ExitStack() as stack:
+        yield start
+
+
+def release(agent: Client, a: str, *, b: str = "1", now: bool = True) -> None:
+    files = {"registry.yaml": MANIFEST, "web/default.yaml": f"{{a: {a}, b: {b}}}", "web/b.conf": b}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Now": now})
+
+
+def wait_for_log(*lines: str) -> None:
+    log = Path("log")
+    wait_until(lambda: log.read_text().splitlines() == list(lines), log.read_text, seconds=60)
+
+
+def said() -> str:
+    return Path("said").read_text()
+
+
+def wait_for_instance(agent: Client, **expected: object) -> None:
+    def reports() -> list[dict[str, object]]:
+        return agent.get("/v1/release/status/web").json()["Instances"]
+
+    wait_until(
+        lambda: any(each.items() >= expected.items() for each in reports()),
+        lambda: f"{expected} in {reports()}; {said()}",
+        seconds=60,
+    )
+
+
+def wait_for_result(agent: Client, number: int) -> str:
+    def state() -> str:
+        return str(agent.get("/v1/release/rollout/web", {"release": number}).json()["State"])
+
+    wait_until(lambda: state() != "running", said, seconds=90)
+    return state()
+
+
+def test_a_worker_without_a_port_is_a_canary(agent: Client, start: Start) -> None:
+    start(*WORKER, "--", "sh", "-c", NOTES)
+    wait_for_instance(agent, Release=1, Health="passing")
+    assert agent.get("/v1/catalog/service/web").json() == []
+    release(agent, "fatal", now=False)
+    assert wait_for_result(agent, 2) == "failed"
+    wait_for_log("started 1", "started 1")
+    wait_for_instance(agent, State="applied", Health="passing")
+    release(agent, "2", now=False)
+    wait_for_log("started 1", "started 1", "started 2")
+    assert "no part in rollouts" not in said()
+
+
+def test_the_check_asks_the_address_that_clients_get(agent: Client, start: Start) -> None:
+    (port,) = free_ports(1)
+    with socket.create_server((NODE_ADDRESS, port)):
+        start("-register", f"-port={port}", "-health-interval=1s", "--", "sleep", "600")
+        wait_for_instance(agent, Health="passing")
+
+
+def test_signals_are_passed_on_and_later_releases_arrive(agent: Client, start: Start) -> None:
+    process = start("--", "sh", "-c", NOTES)
+    wait_for_log(*(lines := ["started 1"]))
+    for name in ("QUIT", "HUP", "WINCH"):
+        process.send_signal(signal.Signals[f"SIG{name}"])
+        wait_for_log(*(lines := [*lines, name]))
+    release(agent, "2", b="2")
+    wait_for_log(*lines, "started 2")
+    assert said().count("takes no part in rollouts") == 1
+    assert "changed, but not passed on to the program: B" in said()
+
+
+@pytest.mark.parametrize(("trap", "status"), [("", 128 + signal.SIGUSR1), ("exit 0", 0)])
+def test_a_signal_that_ends_a_canary_rejects_no_release(
+    agent: Client, start: Start, trap: str, status: int
+) -> None:
+    process = start(*WORKER, "--", "sh", "-c", f"trap '{trap or '-'}' USR1\n{NOTES}")
+    wait_for_instance(agent, Release=1, Health="passing")
+    release(agent, "2", now=False)
+    wait_for_log("started 1", "started 2")
+    process.send_signal(signal.SIGUSR1)
+    assert process.wait(60) == status
+    assert "rejected" not in said()
+
+
+@pytest.mark.parametrize("name", ["INT", "TERM", "USR2"])
+def test_the_ending_signals_end_even_a_program_that_ignores_them(start: Start, name: str) -> None:
+    script = f"trap '' INT TERM USR2\n{NOTES}"
+    process = start("-stop-signal=USR2", "-grace=100ms", "--", "sh", "-c", script)
+    wait_for_log("started 1")
+    process.send_signal(signal.Signals[f"SIG{name}"])
+    assert process.wait(60) == 128 + signal.SIGKILL
+
+
+#: Like Celery, it lets the task of its child finish before it exits.
+PARENT = """
+import signal, subprocess, sys
+task = subprocess.Popen(["sh", "-c", "until [ -e finish ]; do sleep 0.02; done"])
+def note(text): print(text, file=open("log", "a"), flush=True)
+signal.signal(signal.SIGTERM, lambda *_: note("stopping"))
+note("started")
+note(f"task {task.wait()}")
+"""
+
+
+def test_a_program_behind_a_script_stops_its_own_children(agent: Client, start: Start) -> None:
+    Path("parent.py").write_text(PARENT)
+    start("-grace=60s", "--", "sh", "-c", f'[ "$A" = 1 ] && {sys.executable} parent.py; sleep 600')
+    wait_for_log("started")
+    release(agent, "2")
+    wait_for_log("started", "stopping")
+    Path("finish").touch()
+    wait_for_log("started", "stopping", "task 0")
+
+
+ACTIVATED = """
+import os, socket, sys
+assert (os.environ["LISTEN_PID"], os.environ["LISTEN_FDS"]) == (str(os.getpid()), "1")
+listener = socket.socket(fileno=3)
+print("started", os.environ["A"], file=open("log", "a"), flush=True)
+while True:
+    listener.accept()[0].sendall(os.environ["A"].encode())
+"""
+
+
+def test_a_socket_of_systemd_is_passed_on_to_each_start(agent: Client, start: Start) -> None:
+    def answer() -> bytes:
+        with socket.create_connection(listener.getsockname(), timeout=60) as connection:
+            return connection.recv(1)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        script = f'exec 3<&{listener.fileno()}; LISTEN_FDS=1 LISTEN_PID=$$ exec "$@"'
+        words = "-pristine", "--", sys.executable, "-c", ACTIVATED
+        start(*words, prefix=("bash", "-c", script, "systemd"), pass_fds=[listener.fileno()])
+        assert answer() == b"1"
+        release(agent, "2")
+        wait_for_log("started 1", "started 2")
+        assert answer() == b"2"
+
+
+def test_the_program_gets_its_arguments_and_variables_unchanged(start: Start) -> None:
+    variables = {k: v for k, v in os.environ.items() if not k.startswith(("LC_", "LANG"))}
+    script = "tr '\\0' '\\n' </proc/$$/cmdline | head -1 >>log; echo ${LC_CTYPE-unset} >>log"
+    start("--", "sh", "-c", script, env=variables)
+    wait_for_log("sh", "unset")
+
+
+@pytest.mark.parametrize(("script", "is_told"), [("sleep 600 &", True), ("true", False)])
+def test_a_server_that_goes_into_the_background_is_named(
+    start: Start, script: str, is_told: bool
+) -> None:
+    assert start("--", "sh", "-c", script).wait(60) == 0
+    assert ("gone into the background" in said()) == is_told
+
+
+@pytest.mark.parametrize(
+    ("words", "line", "remark"),
+    [
+        (WORKER, "started 1", "restarts for new files"),
+        ((*WORKER, "-check=test -e {}/b"), "HUP", ""),
+        ((), "HUP", "warning: without -check"),
+    ],
+    ids=["instance", "instance with -check", "no instance"],
+)
+def test_only_checked_files_are_signalled_to_an_instance(
+    agent: Client, start: Start, words: tuple[str, ...], line: str, remark: str
+) -> None:
+    start(*words, "-file=b.conf=b", "-reload-signal=HUP", "--", "sh", "-c", NOTES)
+    wait_for_log("started 1")
+    release(agent, "1", b="2")
+    wait_for_log("started 1", line)
+    assert remark in said()
+    assert said().count("without -check") == bool(remark)

@@ -1,0 +1,162 @@
+"""What `appconfig exec` and `render` deliver from a real agent: references, nulls and remarks."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+import registry
+from registry.cli.main import main
+from support.access.guarded import ROOT, GuardedThread, guarded_thread
+from support.leaks.cluster import new_key, write_keys
+
+#: It needs escaping in a URL and in each format, and looks like a reference.
+PASSWORD = 'p@ss/"${db.host}'
+URL = "postgres://app:p%40ss%2F%22%24%7Bdb.host%7D@db1/shop"
+VALUES = """
+db: {host: db1, ports: [5432]}
+database_url: postgres://app:${db.password|url}@${db.host}/shop
+raw: ${db.password}
+literal: $${db.host} ${db.ports[0]}
+twice: ${literal}
+limit: null
+"""
+EXPANDED = {"database_url": URL, "raw": PASSWORD, "literal": "${db.host} 5432"}
+EXPANDED["twice"] = "$${db.host} ${db.ports[0]}"  # inserted text is not expanded
+
+Run = Callable[..., tuple[int, str, str]]
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedThread]:
+    root = tmp_path_factory.mktemp("agent")
+    secrets = {"key_file": write_keys(root / "keys", new_key())}
+    with guarded_thread(root, "server", "-server", "-bootstrap", secrets=secrets) as agent:
+        files = {
+            "web/default.yaml": VALUES,
+            "web/broken.yaml": "typo: a${db.pasword}b\nspring: ${HOME:/}",
+            "web/nested.yaml": "db: {pool_size: 7, limit: null}",
+            "web/users.conf": '"app" "${db.password}" $${host}',
+            "web/nginx.conf": "return ${scheme};",
+        }
+        agent.ok("PUT /v1/release/apply", body={"Files": files})
+        secret = {"Application": "web", "Name": "db.password", "Value": PASSWORD, "Secret": True}
+        agent.ok("PUT /v1/release/apply", body={"Set": [secret], "Now": True})
+        yield agent
+
+
+@pytest.fixture
+def run(
+    agent: GuardedThread,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+) -> Run:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("REGISTRY_CACHE_DIR", str(tmp_path / "cache"))
+    monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.address)
+    monkeypatch.setenv("REGISTRY_HTTP_TOKEN", ROOT)
+
+    def run(command: str, *words: str) -> tuple[int, str, str]:
+        capfd.readouterr()
+        return main(["appconfig", command, "web", *words]), *capfd.readouterr()
+
+    return run
+
+
+@pytest.mark.parametrize(("name", "load"), [("json", json.loads), ("yaml", yaml.safe_load)])
+def test_values_are_expanded_before_they_are_encoded(
+    run: Run, name: str, load: Callable[[str], dict[str, object]]
+) -> None:
+    status, out, _ = run("render", "-expand", f"-format={name}")
+    assert (status, load(out)["db"]) == (0, {"host": "db1", "ports": [5432], "password": PASSWORD})
+    assert load(out).items() >= EXPANDED.items()
+    assert load(run("render", f"-format={name}")[1])["raw"] == "${db.password}"
+
+
+def test_a_value_that_only_a_reference_uses_counts_as_delivered(run: Run) -> None:
+    words = "-once", "-expand", "-env=DATABASE_URL", "--", "printenv", "DATABASE_URL"
+    status, out, err = run("exec", *words)
+    assert (status, out) == (0, f"{URL}\n")
+    assert "DB_PORTS" in err
+    assert "DB_PASSWORD" not in err
+    assert "DB_HOST" not in err
+    assert "has secrets" in err
+    assert not Path("cache").exists()
+
+
+def test_a_whole_file_is_filled_in_only_if_its_flag_asks(run: Run) -> None:
+    files = "-file=expand:users.conf=users", "-file=nginx.conf=nginx"
+    status, _, err = run("render", "-expand", *files)
+    assert status == 0
+    assert Path("users").read_text() == f'"app" "{PASSWORD}" ${{host}}'
+    assert Path("nginx").read_text() == "return ${scheme};"
+    assert "has secrets" in err
+
+
+def test_masked_values_stay_masked(run: Run) -> None:
+    assert json.loads(run("render", "-expand", "-masked")[1])["raw"] == "<hidden>"
+    assert "<hidden>" in run("render", "-masked", "-file=expand:users.conf")[1]
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("render -expand", "typo refers to ${db.pasword}"),
+        ("exec -once -expand -env=TYPO -- true", "typo refers to ${db.pasword}"),
+        ("exec -once -expand -env=SPRING -- true", "spring has a ${ that is not ${name}"),
+        ("render -file=expand:nginx.conf", "nginx.conf refers to ${scheme}"),
+    ],
+)
+def test_an_unknown_name_is_refused_without_a_value(run: Run, line: str, reason: str) -> None:
+    command, *words = line.split()
+    status, out, err = run(command, "-profile=broken", *words)
+    assert (status, out) == (1, "")
+    assert reason in err
+    assert "p@ss" not in err
+    assert "HOME" not in err
+
+
+def test_a_faulty_reference_that_is_not_delivered_harms_nobody(run: Run) -> None:
+    assert run("exec", "-profile=broken", "-once", "-expand", "-env=RAW", "--", "true")[0] == 0
+
+
+def test_null_sets_no_variable_unless_an_older_command_asks(run: Run, agent: GuardedThread) -> None:
+    status, out, err = run("exec", "-once", "-env=LIMIT", "--", "sh", "-c", "echo ${LIMIT-unset}")
+    assert (status, out) == (0, "unset\n")
+    assert "fills it" not in err
+    assert "LIMIT" not in run("render", "-format=env")[1]
+    assert agent.ok("GET /v1/appconfig/web?format=variables")["LIMIT"] == ""
+
+
+def test_a_name_that_no_value_fills_is_named(run: Run) -> None:
+    err = run("exec", "-once", "-env=DB__HOST,DB_PORTS,CACHE_*", "--", "true")[2]
+    unfilled = [line for line in err.splitlines() if "no value" in line]
+    assert len(unfilled) == 2
+    assert "DB__HOST" in unfilled[0]
+    assert "did you mean DB_HOST?" in unfilled[0]
+    assert "CACHE_*" in unfilled[1]
+
+
+def test_the_manuals_nested_model_reads_the_variables(run: Run) -> None:
+    pytest.importorskip("pydantic_settings", minversion="2.8")
+    page = (Path(registry.__file__).parent / "docs" / "python.md").read_text()
+    (code,) = re.findall(r"(?s)# nested_settings.py\n(.*?)```", page)
+    words = "-profile=nested", "-env=DB_*", "-once", "--", sys.executable, "-c", code
+    assert run("exec", *words)[:2] == (0, "host='db1' pool_size=7 limit=None\n")
+
+
+def test_a_replaced_file_keeps_its_owner_and_group(run: Run) -> None:
+    groups = [1] if os.geteuid() == 0 else os.getgroups()
+    owner = (1 if os.geteuid() == 0 else os.geteuid()), (groups or [os.getegid()])[-1]
+    (file := Path("out")).touch()
+    os.chown(file, *owner)
+    assert run("render", "-out=out", "-mode=0640")[0] == 0
+    assert (file.stat().st_uid, file.stat().st_gid, file.stat().st_mode & 0o777) == (*owner, 0o640)
