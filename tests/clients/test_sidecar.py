@@ -130,7 +130,13 @@ def test_exec_signals_for_files_and_restarts_for_variables(agent: Client) -> Non
     lines: list[str] = []
     (log := Path("log")).touch()
     change("a", "1")
-    words = "-env=DB_*", "-env-prefix=APP_", "-file=note.xml=note", "-reload-signal=HUP"
+    words = (
+        "-env=DB_*",
+        "-env-prefix=APP_",
+        "-file=note.xml=note",
+        "-reload-signal=HUP",
+        "-check=test -s {}/note",
+    )
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         running(*sidecar("exec", listener.getsockname()[1]), *words, "--", "bash", "-c", PRINTS),

@@ -111,8 +111,11 @@ CAMPAIGNS = {
         _tests("tests/cluster/test_addresses.py -s"),
     ),
     "applications": Campaign(
-        "the manual's Python applications under gunicorn, uWSGI, uvicorn and Celery",
-        _tests("plugins/registry-agent-client/tests/test_client_servers.py"),
+        "Python applications under real servers, and real programs under appconfig exec",
+        _tests(
+            "plugins/registry-agent-client/tests/test_client_servers.py "
+            "tests/clients/test_delivered_programs.py"
+        ),
     ),
     "archive": Campaign(
         "the archive runs a secured cluster in a Debian without Python or a network; needs root",

@@ -54,7 +54,7 @@ TERMS = "bake grace now steps timeout"
 OF_DIRECTORY = f"app format prune repository take-over {TERMS}"
 SIDECAR_FLAGS = (
     "address cache cache-dir check command-timeout file flat format health health-interval "
-    "instance mode node out port profile register reload settle wait"
+    "instance mode node out port profile register reload settle wait service expand"
 )
 SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace", "partition"}
 
