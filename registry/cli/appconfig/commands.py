@@ -14,7 +14,7 @@ from registry.cli.appconfig.last_good import LastGood
 from registry.cli.appconfig.reporting import Heartbeat, Instance, Reporter
 from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.sidecar import Sidecar
-from registry.cli.appconfig.source import Missing, Source, Unusable
+from registry.cli.appconfig.source import Missing, Part, Source, Unusable
 from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
 from registry.cli.appconfig.target import Target
 from registry.cli.appconfig.variables import VariableRules, without_credentials
@@ -160,10 +160,16 @@ def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
     if call["cache"] != "off" and not target.prints:
         # The cache's key omits the instance id and the agent's address, which a new container may
         # change.
-        identity = [call["datacenter"], instance.app, instance.profiles, target.parts]
+        identity = [call["datacenter"], instance.app, instance.profiles, [*map(_key, target.parts)]]
         last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)
     source = Source(call.client, instance.app, parts, _say)
     return Sidecar(source, target, last_good, Reporter(instance.report, _say), _say)
+
+
+def _key(part: Part) -> Part:
+    """Return what names a part in the cache. The same flags must give the same in every version."""
+    omitted = {"skip-nulls"} if part.get("expand") else {"skip-nulls", "expand"}
+    return {name: value for name, value in part.items() if name not in omitted}
 
 
 def _patience_s(call: Invocation, default_s: float = math.inf) -> float:

@@ -399,6 +399,16 @@ def test_a_new_container_starts_from_the_result_on_its_volume(server: Any) -> No
     assert main(["appconfig", "exec", "mail", *moved, *program]) == 1
 
 
+def test_an_upgraded_command_starts_from_the_copy_of_0_11(cache: Path, tmp_path: Path) -> None:
+    copy = cache / "efcf8d4ee096dd1b9ad97ff9749f0879.json"
+    copy.write_text('{"bodies":["e30=","eyJBIjoiNSJ9"],"release":1}')
+    copy.chmod(0o600)
+    words = ["appconfig", "exec", "web", "-http-addr=127.0.0.1:1", "-once", "-wait=0", "-env=A"]
+    words.append(f"-out={tmp_path / 'out'}")
+    assert main([*words, "--", "sh", "-c", "exit $A"]) == 5
+    assert main([*words, "-expand", "--", "sh", "-c", "exit $A"]) == 1
+
+
 def test_the_last_good_result_is_private(server: Any, cache: Path) -> None:
     start = partial(run, server, "exec", "-once", "-wait=0")
     server.answers = [(200, 5, "a", "{}")]
