@@ -13,6 +13,8 @@ from pathlib import Path
 #: Contents, by absolute path.
 Files = Mapping[Path, bytes]
 
+_SHARED = stat.S_ISVTX | stat.S_IWOTH
+
 
 def changed_files(files: Files, mode: int) -> Files:
     """Return the files that are not yet on disk with this content and mode."""
@@ -55,6 +57,9 @@ def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
 
 def _copy_owner(path: Path, descriptor: int) -> None:
     with suppress(OSError):
+        # In a directory such as /tmp, anybody may have created the file to get our secrets.
+        if path.parent.stat().st_mode & _SHARED == _SHARED:
+            return
         old = path.stat()
         with suppress(OSError):  # any member of the group may set the group, only root the owner
             os.fchown(descriptor, -1, old.st_gid)

@@ -160,3 +160,13 @@ def test_a_replaced_file_keeps_its_owner_and_group(run: Run) -> None:
     os.chown(file, *owner)
     assert run("render", "-out=out", "-mode=0640")[0] == 0
     assert (file.stat().st_uid, file.stat().st_gid, file.stat().st_mode & 0o777) == (*owner, 0o640)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may give a file away")
+def test_a_file_that_anybody_may_have_planted_does_not_keep_its_owner(run: Run) -> None:
+    Path("tmp").mkdir()
+    Path("tmp").chmod(0o1777)
+    (file := Path("tmp/out")).touch()
+    os.chown(file, 1, 1)
+    assert run("render", "-out=tmp/out", "-mode=0640")[0] == 0
+    assert (file.stat().st_uid, file.stat().st_gid) == (0, os.getegid())
