@@ -168,10 +168,12 @@ class Guardian:
     def _obey(self, messages: list[list[Any]]) -> None:
         for kind, *values in messages:
             if kind == "signal" and self._status is None:
-                if values[0] == self._job.get("stop_signal"):
+                number = values[0]
+                if number == self._job.get("stop_signal") and self._pid not in self._signalled:
                     self._signalled.add(self._pid)
+                    number = _heeded(self._pid, number)
                 with suppress(OSError):
-                    os.kill(self._pid, values[0])
+                    os.kill(self._pid, number)
             elif kind == "stop":
                 self._stop()
             elif kind == "release":
@@ -201,7 +203,7 @@ class Guardian:
         """Send the stop signal once to each of our children: the program, and adopted orphans."""
         children = set(_children_by_parent().get(os.getpid(), ()))
         for pid in children - self._signalled:
-            for number in (self._job["stop_signal"], signal.SIGCONT):
+            for number in (_heeded(pid, self._job["stop_signal"]), signal.SIGCONT):
                 with suppress(OSError):
                     os.kill(pid, number)
         self._signalled = children
@@ -228,6 +230,18 @@ class Guardian:
                 return [self._pid] if self._status is None else []
             return [-self._pid]
         return descendants(os.getpid())
+
+
+def _heeded(pid: int, stop_signal: int) -> int:
+    """Return the stop signal, or SIGTERM if the process ignores it.
+
+    Bash ignores SIGQUIT, and a shell starts its background jobs with SIGINT and SIGQUIT ignored.
+    """
+    with suppress(OSError, ValueError, IndexError), open(f"/proc/{pid}/status", "rb") as file:
+        ignored = int(file.read().partition(b"\nSigIgn:")[2].split()[0], 16)
+        if ignored >> (stop_signal - 1) & 1:
+            return signal.SIGTERM
+    return stop_signal
 
 
 def _adopt_orphans() -> None:

@@ -37,8 +37,8 @@ class Program:
     - `shares_terminal` keeps the program in our process group, so it gets the terminal and Ctrl-C.
     - `executable` is the file to run, if that is not the first word.
     - With a `stop_signal`, each process stops its own children. The signal goes only to the
-    program,
-      and to each process whose parent has ended. Without it, SIGTERM goes to all at once.
+      program, and to each process whose parent has ended; one that ignores it gets SIGTERM.
+      Without a `stop_signal`, SIGTERM goes to all at once.
     - `deadline` is the initial value of `set_deadline`.
     - `on_start` and `on_end` are called from another thread.
 

@@ -23,7 +23,6 @@ from support.platforms.linux import needs_linux
 pytestmark = [pytest.mark.slow, needs_linux("subreapers, and further loopback addresses")]
 
 NODE_ADDRESS = "127.0.0.7"
-MANIFEST = "rollout: {services: [web-worker], bake: 2s, timeout: 60s}"
 WORKER = "-register", "-service=web-worker", "-instance=worker-1", "-health-interval=1s"
 
 #: Notes its start and some signals, and exits on the value "fatal".
@@ -67,8 +66,9 @@ def start(agent: Client) -> Iterator[Start]:
         yield start
 
 
-def release(agent: Client, a: str, *, b: str = "1", now: bool = True) -> None:
-    files = {"registry.yaml": MANIFEST, "web/default.yaml": f"{{a: {a}, b: {b}}}", "web/b.conf": b}
+def release(agent: Client, a: str, *, b: str = "1", now: bool = True, bake: str = "2s") -> None:
+    manifest = f"rollout: {{services: [web-worker], bake: {bake}, timeout: 60s}}"
+    files = {"registry.yaml": manifest, "web/default.yaml": f"{{a: {a}, b: {b}}}", "web/b.conf": b}
     agent.put("/v1/release/apply", json_body={"Files": files, "Now": now})
 
 
@@ -132,6 +132,39 @@ def test_signals_are_passed_on_and_later_releases_arrive(agent: Client, start: S
     assert "changed, but not passed on to the program: B" in said()
 
 
+#: Notes each SIGQUIT, and ends on SIGHUP.
+NOTES_SIGNALS = """
+import signal
+numbers = signal.SIGQUIT, signal.SIGHUP
+signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+def note(text): print(text, file=open("log", "a"), flush=True)
+note("started 1")
+while signal.sigwait(numbers) == signal.SIGQUIT:
+    note("QUIT")
+note("HUP")
+"""
+
+
+@pytest.mark.parametrize("is_foreground", [True, False], ids=["key", "kill"])
+def test_a_program_on_a_terminal_gets_a_signal_once(start: Start, is_foreground: bool) -> None:
+    keyboard, terminal = os.openpty()
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal, "rb"):
+        # The leader of a session gets the first terminal that it opens.
+        prefix = "sh", "-c", f'exec "$@" <{os.ttyname(terminal)}', "shell"
+        Path("notes.py").write_text(NOTES_SIGNALS)
+        words = "--", sys.executable, "notes.py"
+        process = start(*words, prefix=prefix, start_new_session=is_foreground)
+        wait_for_log("started 1")
+        if is_foreground:
+            keys.write(b"\x1c")
+        else:
+            process.send_signal(signal.SIGQUIT)
+        wait_for_log("started 1", "QUIT")
+        process.send_signal(signal.SIGHUP)
+        wait_for_log("started 1", "QUIT", "HUP")
+        assert process.wait(60) == 0
+
+
 @pytest.mark.parametrize(("trap", "status"), [("", 128 + signal.SIGUSR1), ("exit 0", 0)])
 def test_a_signal_that_ends_a_canary_rejects_no_release(
     agent: Client, start: Start, trap: str, status: int
@@ -143,6 +176,20 @@ def test_a_signal_that_ends_a_canary_rejects_no_release(
     process.send_signal(signal.SIGUSR1)
     assert process.wait(60) == status
     assert "rejected" not in said()
+
+
+def test_a_canary_that_has_survived_a_signal_still_rejects_its_release(
+    agent: Client, start: Start
+) -> None:
+    script = f"""[ "$A" = 2 ] && trap 'sleep 3; exit 3' USR1\n{NOTES}"""
+    process = start(*WORKER, "-grace=60s", "--", "sh", "-c", script)
+    wait_for_instance(agent, Release=1, Health="passing")
+    release(agent, "2", now=False, bake="50s")
+    wait_for_log("started 1", "started 2")
+    process.send_signal(signal.SIGUSR1)
+    wait_until(lambda: "rejected" in said() or process.poll() is not None, said, seconds=60)
+    assert "release 2 is rejected" in said()
+    wait_for_log("started 1", "started 2", "started 1")
 
 
 @pytest.mark.parametrize("name", ["INT", "TERM", "USR2"])
@@ -173,6 +220,36 @@ def test_a_program_behind_a_script_stops_its_own_children(agent: Client, start: 
     wait_for_log("started", "stopping")
     Path("finish").touch()
     wait_for_log("started", "stopping", "task 0")
+
+
+#: Notes the signal that stops it.
+STOPPED = """
+import signal, sys, time
+def note(text): print(text, file=open("log", "a"), flush=True)
+for number in {signal.SIGTERM, signal.SIGQUIT}:
+    if signal.getsignal(number) is not signal.SIG_IGN:
+        signal.signal(number, lambda number, _: sys.exit(note(signal.Signals(number).name)))
+note("started")
+while True:
+    time.sleep(0.02)
+"""
+
+
+@pytest.mark.parametrize(
+    ("script", "name"),
+    [("exec {}", "SIGQUIT"), ("{}; true", "SIGQUIT"), ("{} & wait", "SIGTERM")],
+    ids=["no script", "bash ignores it", "a background job ignores it"],
+)
+def test_a_process_that_ignores_the_stop_signal_gets_sigterm(
+    start: Start, script: str, name: str
+) -> None:
+    Path("stopped.py").write_text(STOPPED)
+    script = script.format(f"{sys.executable} stopped.py")
+    process = start("-stop-signal=QUIT", "-grace=20s", "--", "bash", "-c", script)
+    wait_for_log("started")
+    process.terminate()
+    process.wait(60)
+    assert Path("log").read_text().split() == ["started", name]
 
 
 ACTIVATED = """

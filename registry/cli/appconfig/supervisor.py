@@ -11,6 +11,7 @@ it, and all of them end with this process (`registry.programs`).
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import sys
@@ -34,6 +35,9 @@ FROM_TERMINAL = signals_named("INT", "QUIT", "WINCH")
 
 #: If the program fails during a rollout, how long to wait for the release to be rolled back.
 ROLL_BACK_S = 30.0
+
+#: A failure this soon after a signal that was passed on is put down to the signal.
+SIGNAL_EFFECT_S = 2.0
 
 #: Exit statuses, as in shells.
 NOT_FOUND, NOT_EXECUTABLE = 127, 126
@@ -88,8 +92,8 @@ class Supervisor:
 
     `on_running` receives a change once the program runs with it. With a `reload_signal`, only new
     variables restart the program. `on_alive` learns of each start, and of each unwanted exit.
-    `on_failure` receives "exited" and the release if the program fails during a rollout, and ("",
-    0) once it has another configuration.
+    `on_failure` receives "exited" and the release if the program fails during a rollout, and
+    ("", 0) once it has another configuration.
 
     SIGTERM and a restart stop the program in the same way: the instance leaves `discovery`, the
     program gets `stop_signal`, and it is killed after `grace_s`.
@@ -183,7 +187,8 @@ class Supervisor:
         """Whether a signal that was passed on has ended the program, and so no release has."""
         if status - 128 in self._passed_at:
             return True
-        since = time.monotonic() - self._grace_s  # a program may also exit in good order
+        # A program may handle the signal, and exit in good order or, as Go does, with a failure.
+        since = time.monotonic() - (SIGNAL_EFFECT_S if status else self._grace_s)
         return not self._is_stopping and any(at > since for at in self._passed_at.values())
 
     def _is_rolled_back(self, status: int) -> bool:
@@ -223,7 +228,7 @@ class Supervisor:
 
     def _pass_on(self, number: int, program: Program) -> None:
         self._passed_at[number] = time.monotonic()
-        if not (self._on_terminal and number in FROM_TERMINAL):
+        if not _is_from_terminal(number):
             program.send_signal(number)
         if number == signal.SIGINT and self._kill_at is None:
             self._is_stopping = True
@@ -286,6 +291,14 @@ class Supervisor:
             on_start=started,
             on_end=lambda: self._events.put(Ended()),
         )
+
+
+def _is_from_terminal(number: int) -> bool:
+    """Whether our terminal may have sent this signal, which the program then has got too."""
+    try:
+        return number in FROM_TERMINAL and os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:
+        return False
 
 
 def _status(returncode: int) -> int:
