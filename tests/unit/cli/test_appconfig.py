@@ -148,7 +148,7 @@ def test_a_signal_during_a_restart_ends_the_program(tmp_path: Path) -> None:
 
 def test_an_unreachable_agent_delays_no_restart() -> None:
     client = Client(Settings(address=f"127.0.0.1:{free_ports(1)[0]}"))
-    service = {"Check": {"Interval": "5s", "DeregisterCriticalServiceAfter": "10m"}}
+    service = reporting.Registration(name="web", port=80, interval_ns=5 * 10**9)
     instance = reporting.Instance(client, "web", [], "web-1", "", service, follows=True)
     instance.register()
     may_stop = threading.Event()
@@ -399,6 +399,16 @@ def test_a_new_container_starts_from_the_result_on_its_volume(server: Any) -> No
     assert main(["appconfig", "exec", "mail", *moved, *program]) == 1
 
 
+def test_an_upgraded_command_starts_from_the_copy_of_0_11(cache: Path, tmp_path: Path) -> None:
+    copy = cache / "efcf8d4ee096dd1b9ad97ff9749f0879.json"
+    copy.write_text('{"bodies":["e30=","eyJBIjoiNSJ9"],"release":1}')
+    copy.chmod(0o600)
+    words = ["appconfig", "exec", "web", "-http-addr=127.0.0.1:1", "-once", "-wait=0", "-env=A"]
+    words.append(f"-out={tmp_path / 'out'}")
+    assert main([*words, "--", "sh", "-c", "exit $A"]) == 5
+    assert main([*words, "-expand", "--", "sh", "-c", "exit $A"]) == 1
+
+
 def test_the_last_good_result_is_private(server: Any, cache: Path) -> None:
     start = partial(run, server, "exec", "-once", "-wait=0")
     server.answers = [(200, 5, "a", "{}")]
@@ -587,20 +597,26 @@ def test_render_prints_json_without_escapes_for_html(
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-def test_a_report_is_repeated_also_after_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    def send(report: object) -> None:
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_report_is_repeated_also_after_a_refusal(
+    monkeypatch: pytest.MonkeyPatch, is_known: bool
+) -> None:
+    def send(report: object) -> bool:
         sent.append(report)
         if len(sent) == 2:
             raise ApiError(403, "Permission denied")
         if len(sent) == 3:
             reporter.close()
+        return is_known
 
     sent: list[object] = []
+    said: list[str] = []
     monkeypatch.setattr(reporting, "REPEAT_S", 0)
-    reporter = reporting.Reporter(send, pytest.fail)
+    reporter = reporting.Reporter(send, said.append)
     reporter.runs(Changed({}, 7, "d"))
     reporter.run()
-    assert sent == [(7, "d", "", 0)] * 3
+    assert sent == [reporting.Report(7, "d")] * 3
+    assert ["no part in rollouts" in each for each in said] == [True] * (not is_known)
 
 
 def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> None:
