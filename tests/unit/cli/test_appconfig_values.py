@@ -43,6 +43,9 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedThread]:
             "web/default.yaml": VALUES,
             "web/broken.yaml": "typo: a${db.pasword}b\nspring: ${HOME:/}",
             "web/nested.yaml": "db: {pool_size: 7, limit: null}",
+            "web/huge.json": json.dumps(
+                {"a": "x" * 50_000} | {f"b{n}": "${a}" * 50 for n in range(8)}
+            ),
             "web/users.conf": '"app" "${db.password}" $${host}',
             "web/nginx.conf": "return ${scheme};",
         }
@@ -122,6 +125,12 @@ def test_an_unknown_name_is_refused_without_a_value(run: Run, line: str, reason:
     assert reason in err
     assert "p@ss" not in err
     assert "HOME" not in err
+
+
+@pytest.mark.parametrize("name", ["json", "variables"])
+def test_references_cannot_make_a_response_of_any_size(agent: GuardedThread, name: str) -> None:
+    reply = agent.send(f"GET /v1/appconfig/web?profile=huge&expand&format={name}")
+    assert reply.status == 422
 
 
 def test_a_faulty_reference_that_is_not_delivered_harms_nobody(run: Run) -> None:

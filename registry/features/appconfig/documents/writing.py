@@ -33,6 +33,7 @@ from registry.features.appconfig.documents.yaml_format import write_yaml
 
 __all__ = [
     "Unwritable",
+    "bounded",
     "environment",
     "keys",
     "offered_variables",
@@ -64,6 +65,11 @@ def write(configuration: Configuration, style: Style) -> bytes:
         data = write_env(environment(configuration, skips_nulls=style.skips_nulls))
     else:
         data = _TREE_WRITERS[style.format](_shaped(configuration, style))
+    return bounded(data, style)
+
+
+def bounded(data: bytes, style: Style) -> bytes:
+    """Return what was written in a style, unless it is too large to leave the sandbox."""
     if len(data) > BYTES_MAX:
         raise Unwritable(f"it takes more than {BYTES_MAX >> 20} MiB as {style.format}")
     return data

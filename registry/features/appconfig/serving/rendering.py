@@ -50,20 +50,22 @@ def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> W
 def as_document(sources: list[Source], style: Style) -> Written:
     from registry.features.appconfig.documents.expanding import texts_by_name
     from registry.features.appconfig.documents.writing import (
+        bounded,
         offered_variables,
         property_source,
         property_sources,
         write,
     )
 
+    def as_json(value: object) -> bytes:
+        return bounded(msgspec.json.encode(value), style)
+
     if style.format == SPRING:
         return written(sources, property_source)
     if style.format == SPRING_SOURCES:
         return written(sources, property_sources)
     if style.format == VARIABLES:
-        return written(
-            sources, lambda merged: msgspec.json.encode(offered_variables(merged, style))
-        )
+        return written(sources, lambda merged: as_json(offered_variables(merged, style)))
     if style.format == TEXTS:
-        return written(sources, lambda merged: msgspec.json.encode(texts_by_name(merged.nodes)))
+        return written(sources, lambda merged: as_json(texts_by_name(merged.nodes)))
     return written(sources, lambda merged: write(merged, style))
