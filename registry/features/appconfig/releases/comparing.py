@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.content import DEFAULT
+from registry.features.appconfig.files.content import DEFAULT, Content
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Assignment, Change
 from registry.features.appconfig.store.revisions import Override, Profiles, Revision, label_of
@@ -50,8 +50,8 @@ class Case(msgspec.Struct, frozen=True):
     secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
     reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
     withdrawn: dict[int, tuple[int, ...]] = {}  # unused; a field that was sent must stay
-    #: Whether the old files are exempt from the rule in `store/exemption.py`, and the new are not.
-    ends_exemption: Annotated[bool, Since(4)] = False
+    #: For the old and the new revision: whether its exempt files count. See `store/exemption.py`.
+    exempt: Annotated[tuple[bool, bool] | None, Since(4)] = None
 
 
 class Comparison(msgspec.Struct):
@@ -147,9 +147,15 @@ class _Merger:
         return None
 
 
-def _loses_files(case: Case, profiles: Profiles) -> bool:
-    """Whether a reader could fetch files of the old revision that the new one refuses."""
-    return case.ends_exemption and bool(case.old.content.uncounted_paths(profiles))
+def _exempt_files_differ(case: Case, profiles: Profiles) -> bool:
+    """Whether a file that a reader can fetch only by the exemption changes, comes or goes."""
+
+    def digests(content: Content, is_exempt: bool) -> dict[str, str]:
+        paths = content.uncounted_paths(profiles) if is_exempt else ()
+        return {it.path: it.digest for it in content.files if it.path in paths}
+
+    old, new = map(digests, (case.old.content, case.new.content), case.exempt or (False, False))
+    return old != new
 
 
 def _configurations(revision: Revision) -> list[Profiles]:
@@ -187,7 +193,7 @@ def compare(case: Case, room_bytes: int) -> Comparison:
     for profiles in listed | dict.fromkeys([(), *case.reported]):
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
-        is_changed = old.identity != new.identity or _loses_files(case, profiles)
+        is_changed = old.identity != new.identity or _exempt_files_differ(case, profiles)
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
             _add_changes(found, case.app, profiles, old.configuration, new.configuration)
@@ -198,7 +204,8 @@ def compare(case: Case, room_bytes: int) -> Comparison:
         if profiles in validated:
             _add_problems(found, merger, case, profiles, (old, new))
             found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
-    if case.new.content.files and any(_loses_files(case, each) for each in found.changed):
+    ends_exemption = case.exempt == (True, False) and case.new.content.files
+    if ends_exemption and any(_exempt_files_differ(case, each) for each in found.changed):
         found.warnings.insert(0, _EXEMPTION_ENDS)
     found.hidden = dict(_hidden_changes(merger, case))
     for texts in found.errors, found.override_errors, found.warnings:
@@ -293,7 +300,7 @@ def needs_approval(case: Case) -> bool:
         return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
 
     return any(
-        _loses_files(case, each) or guarded(case.old, each) != guarded(case.new, each)
+        _exempt_files_differ(case, each) or guarded(case.old, each) != guarded(case.new, each)
         for each in listed
     )
 
@@ -311,7 +318,10 @@ def differs(case: Case) -> bool:
         files = merger.files_alone(revision, profiles)
         return files.identity, {each.target: each.value for each in plain}
 
-    return any(seen(case.old, each) != seen(case.new, each) for each in _used_profiles(case))
+    return any(
+        _exempt_files_differ(case, each) or seen(case.old, each) != seen(case.new, each)
+        for each in _used_profiles(case)
+    )
 
 
 def rolled_back(earlier: Case | None, later: Case) -> tuple[list[str], list[str]]:

@@ -20,7 +20,7 @@ from registry.features.appconfig.files.tree import ANY, Tree
 from registry.features.appconfig.releases import comparing, uploads
 from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
-from registry.features.appconfig.releases.history import rollback_target, served_before
+from registry.features.appconfig.releases.history import Earlier, rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.fleet import profiles_in_use
@@ -33,6 +33,7 @@ from registry.features.appconfig.store.current import (
     member_services,
 )
 from registry.features.appconfig.store.edits import Edit
+from registry.features.appconfig.store.exemption import counted_exemptions
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
@@ -107,12 +108,18 @@ class Attempt:
             validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
         self.validate_right(claims)
 
-    async def differs(self, draft: AppDraft, old: Revision, new: Revision) -> bool:
+    async def differs(
+        self,
+        draft: AppDraft,
+        old: Revision,
+        new: Revision,
+        exempt: tuple[bool, bool] | None = None,
+    ) -> bool:
         """Whether two revisions differ for the profiles that the application's instances use."""
         if old == new or old.content.errors or new.content.errors:
             return old != new
         case = await self.read(self.case_in_use, draft, old, new)
-        return await in_sandbox(self.team, comparing.differs, case)
+        return await in_sandbox(self.team, comparing.differs, replace(case, exempt=exempt))
 
     def case_in_use(
         self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
@@ -380,7 +387,7 @@ async def draft_rollback(attempt: Attempt) -> None:
     if number == current.number > 0 or (ends_change and not number):
         return
     before = await attempt.read(served_before, current, None)
-    while before and not await attempt.differs(draft, old, before.revision):
+    while before and not await _differs_from(attempt, draft, before):
         before = await attempt.read(served_before, current, before)
     target = await attempt.read(lambda reader: rollback_target(reader, current, number, before))
     if not current.is_known:
@@ -395,6 +402,15 @@ async def draft_rollback(attempt: Attempt) -> None:
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number
     draft.files_number = target.files_number
+
+
+async def _differs_from(attempt: Attempt, draft: AppDraft, earlier: Earlier) -> bool:
+    """Whether a release since the earlier one has counted as a change for the profiles in use."""
+    numbers = draft.current.files_number, earlier.files_number
+    exempt = await attempt.read(counted_exemptions, *numbers)
+    if exempt == (True, True):  # both are from before the finish, when such files did not count
+        exempt = None
+    return await attempt.differs(draft, draft.old, earlier.revision, exempt)
 
 
 def _validate_own_file(current: Current, number: int, reader: Reader) -> None:

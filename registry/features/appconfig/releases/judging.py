@@ -33,7 +33,7 @@ from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.rollouts.setbacks import last_setback
 from registry.features.appconfig.store.commits import last_commit
-from registry.features.appconfig.store.exemption import is_exempt
+from registry.features.appconfig.store.exemption import counted_exemptions
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.features.appconfig.store.rights import may_read_folder
@@ -181,9 +181,7 @@ class Judge:
         rollout = planned.rollout
         if obstacle:
             rollout = replace(rollout.in_state(rollout.state, obstacle.reason), held=obstacle.text)
-        if draft.needs_approval and await self._needs_approval(
-            draft, new, case.ends_exemption and draft.edit.has_files
-        ):
+        if draft.needs_approval and await self._needs_approval(draft, new, case.exempt):
             if draft.is_removal and draft.running_edits:  # a removal cannot be queued
                 self._stop(draft, "invalid", [_REMOVAL_WAITS])
                 return
@@ -213,8 +211,7 @@ class Judge:
         return replace(
             self.attempt.draft.case(draft.app, draft.old, new, reader),
             reported=reported_profiles(reader, draft.app)[: comparing.REPORTED_MAX],
-            ends_exemption=is_exempt(reader, draft.current.files_number)
-            and not is_exempt(reader, draft.files_number),
+            exempt=counted_exemptions(draft.current.files_number, draft.files_number, reader),
         )
 
     def _is_stopped(self, draft: AppDraft, found: Comparison) -> bool:
@@ -286,7 +283,9 @@ class Judge:
             return Reason("no-change")
         return Reason("immediate") if self.attempt.proposal.is_immediate else None
 
-    async def _needs_approval(self, draft: AppDraft, new: Revision, ends_exemption: bool) -> bool:
+    async def _needs_approval(
+        self, draft: AppDraft, new: Revision, exempt: tuple[bool, bool] | None
+    ) -> bool:
         """Whether the change needs approval now, or together with an unfinished release."""
         attempt = self.attempt
         pairs = [(draft.base, new)]
@@ -296,7 +295,8 @@ class Judge:
         for before, after in pairs:
             if before.content.approval or after.content.approval:
                 case = await attempt.read(attempt.draft.case, draft.app, before, after)
-                case = replace(case, ends_exemption=ends_exemption)
+                if draft.edit.has_files:
+                    case = replace(case, exempt=exempt)
                 if await in_sandbox(attempt.team, comparing.needs_approval, case):
                     return True
         return False

@@ -26,6 +26,7 @@ from registry.features.appconfig.rollouts.queueing import (
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import activity_of, trials_of
 from registry.features.appconfig.store.edits import Edit, surviving
+from registry.features.appconfig.store.exemption import counted_exemptions
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.revisions import Profiles, Revision
 from registry.runtime.sandbox import in_sandbox
@@ -132,7 +133,8 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
     assert draft.new is not None
     rollout = replace(rollout, edits=(*draft.carried_edits, draft.edit))
     if rollout.state is State.RUNNING and rollout.terms.services == pending.terms.services:
-        found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
+        exempt = await attempt.read(counted_exemptions, pending.files_number, draft.files_number)
+        found = await _compare(attempt, draft.app, draft.pending_revision, draft.new, exempt)
         if set(found.unchanged).issuperset(await attempt.read(_profiles_on_trial, draft.app)):
             rollout = replace(rollout, keeps_step=True)
             attempt.plan.warn(
@@ -201,7 +203,14 @@ def _profiles_on_trial(app: str, reader: Reader) -> list[Profiles]:
     return sorted({*reported_profiles(reader, app), *(it for it in tried if it is not None)})
 
 
-async def _compare(attempt: Attempt, app: str, old: Revision, new: Revision) -> Comparison:
+async def _compare(
+    attempt: Attempt,
+    app: str,
+    old: Revision,
+    new: Revision,
+    exempt: tuple[bool, bool] | None = None,
+) -> Comparison:
     case = await attempt.read(attempt.draft.case, app, old, new)
     reported = (await attempt.read(_profiles_on_trial, app))[: comparing.REPORTED_MAX]
-    return await in_sandbox(attempt.team, comparing.compare, replace(case, reported=reported), 0)
+    case = replace(case, reported=reported, exempt=exempt)
+    return await in_sandbox(attempt.team, comparing.compare, case, 0)

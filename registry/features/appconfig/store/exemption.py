@@ -38,6 +38,17 @@ def is_exempt(reader: Reader, files_number: int) -> bool:
     return row is None or files_number < row.end
 
 
+def counted_exemptions(old: int, new: int, reader: Reader) -> tuple[bool, bool] | None:
+    """For the files of two releases: whether they are exempt. None while the upgrade is open.
+
+    Until the finish, exempt files do not count in a comparison, or each edit of `dev.yaml` would
+    count for production.
+    """
+    if state_level(reader) < _LEVEL:
+        return None
+    return is_exempt(reader, old), is_exempt(reader, new)
+
+
 def end_exemption(tx: Transaction, number: int) -> None:
     """Record the number of a new release, if it is the first that is not exempt."""
     if state_level(tx) >= _LEVEL and EXEMPTION.get(tx, _KEY) is None:

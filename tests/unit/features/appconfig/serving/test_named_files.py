@@ -17,7 +17,7 @@ from registry.hooks import PluginContext, hookimpl
 from registry.plugin_api import Api, Rule
 from support.access.configured import after, get
 from support.access.guarded import ROOT, Guarded, guarded_agent
-from support.inputs.release_api import APPLY, PLAN, apply, rollback, setting, states
+from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states
 from support.timing.waiting import until
 from support.upgrades.open_upgrade import founded_at
 
@@ -233,7 +233,7 @@ async def test_files_from_before_the_upgrade_stay_readable_with_a_warning() -> N
             await serve_now(agent, files)
             assert (await routes.file("prometheus.yml")).status == 422
             assert await outlook(agent, files | {"web/dev.yaml": "a: 3"}) == (False, False)
-            back = await agent.ok(APPLY, body=rollback(to=1))
+            back = await agent.ok(APPLY, body=rollback())
             assert states(back) == {"web": "applied"}
             await assert_readable()
 
@@ -250,6 +250,56 @@ async def test_a_canary_is_the_first_to_lose_a_file() -> None:
             target = "web?profile=prod&file=prometheus.yml&report=false"
             assert (await get(agent, f"{target}&instance=web&node=n1")).status_code == 422
             assert (await get(agent, target)).text == "scrape: 1"
+
+
+async def test_a_rollback_undoes_only_the_release_that_took_a_file_away() -> None:
+    with founded_at(3):
+        async with serving() as routes:
+            agent = routes.agent
+            await serve_now(agent, FILES | {"web/prod.yaml": "a: 0"})
+            await serve_now(agent, FILES)
+            await follow(agent)
+            await agent.ok("PUT operator/finish-upgrade?force")
+            for value in "12":  # the second changes nothing for prod
+                await serve_now(agent, FILES | {"web/dev.yaml": f"a: {value}"})
+            await agent.ok(APPLY, body=rollback())
+            assert (await routes.file("prometheus.yml")).status == 200
+            assert await read(agent, "web", "prod") == {"a": 2}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "state"),
+    [
+        ({OWN: "scrap: 1"}, {}, "waiting"),
+        ({OWN: "scrap: 1"}, {"web/dev.yaml": "a: 1"}, "waiting"),
+        ({"web/prod.yaml": "a: 2  # why"}, {}, "applied"),
+    ],
+)
+async def test_going_back_to_another_text_of_an_old_file_needs_approval(
+    earlier: dict[str, str], later: dict[str, str], state: str
+) -> None:
+    files = FILES | {"registry.yaml": APPROVAL}
+    with founded_at(3):
+        async with serving() as (agent, _):
+            for edit in earlier, {"web/prod.yaml": "a: 0"}, {}:
+                await serve_now(agent, files | edit)
+            await agent.ok("PUT operator/finish-upgrade?force")
+            await serve_now(agent, files | later)
+            assert states(await agent.ok(APPLY, body=rollback(to=1))) == {"web": state}
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+async def test_a_rollout_starts_again_if_its_instances_lose_a_file(is_finished: bool) -> None:
+    files = FILES | {"web/prod.yaml": "a: 3"}
+    with founded_at(3):
+        async with serving() as (agent, _):
+            await serve_now(agent, FILES)
+            await follow(agent)
+            await apply(agent, files, Rollout={"Timeout": "24h"})
+            if is_finished:
+                await agent.ok("PUT operator/finish-upgrade?force")
+            made = await apply(agent, files | {"web/dev.yaml": "a: 1"})
+            assert ("at the same step" in str(made["Warnings"])) != is_finished
 
 
 # Generated changes
