@@ -15,7 +15,6 @@ from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObje
 from registry.api_objects.variables import EXPANDED_HEADER
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
-from registry.features.appconfig.serving.near_misses import near_miss
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import (
     WARNING_HEADER,
@@ -142,7 +141,7 @@ _KNOWN: Final = Parameter(
 )
 _FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED, _EXPAND, _SKIP_NULLS)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
-_OWN_NAMES: Final = tuple(each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT, *_FORM))
+_OWN_NAMES: Final = {each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT)} | _FORM_NAMES
 _MISSPELT: Final = ErrorResponse(400, "unknown parameter: …; did you mean …?")
 _HEADERS: Final = (
     *INDEX_HEADERS,
@@ -171,8 +170,11 @@ async def configuration(request: ApiRequest) -> ApiResponse:
     valid version, or if a change of the requested file would not count for these profiles. The
     header `X-Registry-Warning` names profiles that select nothing.
     """
-    if misspelt := near_miss(request.query.names, _OWN_NAMES):
-        raise _MISSPELT.error(*misspelt)
+    # Other unknown parameters are ignored: clients add Consul's, and random ones against caches.
+    for name in request.query.names:
+        meant = name.lower().removesuffix("[]").removesuffix("s")
+        if name not in _OWN_NAMES and meant in _OWN_NAMES:
+            raise _MISSPELT.error(name, meant)
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
     )

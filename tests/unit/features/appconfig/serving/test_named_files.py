@@ -393,12 +393,9 @@ async def test_whatever_changes_for_a_reader_has_counted_for_it(
 async def test_a_misspelt_parameter_is_refused(routes: Routes) -> None:
     await serve_now(routes.agent, FILES)
     misspelt = {
-        "profile": "profiles Profile PROFILES profile[] profle porfile spring.profiles.active",
-        "instance": "instances instance_id instanceId instanceid",
-        "file": "files filename",
-        "format": "fromat formats",
-        "origins": "origin",
-        "masked": "mask",
+        "profile": "profiles Profile PROFILES profile[]",
+        "instance": "instances Instance",
+        "file": "files",
     }
     for meant, names in misspelt.items():
         for name in names.split():
@@ -412,7 +409,7 @@ async def test_consuls_parameters_and_cache_busters_are_still_ignored(routes: Ro
     names = """stale consistent cached max_stale index wait dc ns partition peer pretty raw recurse
         keys separator filter near node-meta flags tag passing hash merge-central-config
         _ t ts v r cb rand random nonce nocache no-cache cachebust cache_buster timestamp time
-        refresh reload force fresh id mode 1700000000"""
+        refresh reload force fresh id mode none reporter instance_type 1700000000"""
     for name in names.split():
         found = await get(routes.agent, f"web?profile=prod&{name}")
         assert (found.status_code, found.json()) == (200, {"a": 2}), name
