@@ -58,13 +58,16 @@ class IsolatedCallHandler(CallHandler, frozen=True, kw_only=True):
             )
         except PermissionDenied as error:  # the plugin lacks the permission, not its caller
             raise self.record.failed(self.hook, error) from error
-        except Rejected as error:
-            raise Rejected(str(error)) from error
         return response
 
     async def _answer(self, context: PluginContext, message: bytes, node: str) -> bytes:
         request = decode_message(message, self.request)
-        response = await self.answer(context, request, node)
+        try:
+            response = await self.answer(context, request, node)
+        except PermissionDenied:
+            raise
+        except Rejected as error:  # a subclass such as `NotFound` would mislead the caller
+            raise Rejected(str(error)) from error
         try:
             encoded = encode_message(response)
             decode_message(encoded, self.response)

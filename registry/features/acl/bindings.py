@@ -11,7 +11,7 @@ from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.validation import is_policy_name
 from registry.hooks import LoginClaims, LoginType
-from registry.server.reading.filters import InvalidFilter, compile_expression
+from registry.server.reading.filters import FilterTooLarge, InvalidFilter, compile_expression
 from registry.values.acl import (
     AclLink,
     NodeIdentity,
@@ -97,7 +97,7 @@ def rule_error(rule: BindingRule, scope: Scope, value_names: Sequence[str]) -> s
     try:
         compile_expression(rule.selector, scope.selectable)
     except InvalidFilter as invalid:
-        return f"invalid Binding Rule: Selector is invalid: {invalid}"
+        return _selector_error(invalid)
     error = _target_error(rule, scope.variables(dict.fromkeys(value_names, "")))
     return error and f"Invalid Binding Rule: {error}"
 
@@ -132,7 +132,7 @@ def matching_rules(
             rule for rule in rules if compile_expression(rule.selector, kind, strict=True)(item)
         )
     except InvalidFilter as invalid:  # an earlier version, with other limits, has stored the rule
-        raise Rejected(f"invalid Binding Rule: Selector is invalid: {invalid}") from None
+        raise Rejected(_selector_error(invalid)) from None
 
 
 def bound_token(
@@ -200,3 +200,8 @@ def _bound(
             f"computed {quote(rule.bind_type)} bind name for bind target is invalid: {quote(name)}"
         )
     return name
+
+
+def _selector_error(invalid: InvalidFilter) -> str:
+    kind = "Too large: " if isinstance(invalid, FilterTooLarge) else ""
+    return f"invalid Binding Rule: Selector is invalid: {kind}{invalid}"

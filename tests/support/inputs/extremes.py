@@ -69,6 +69,7 @@ _PLAIN: dict[Any, st.SearchStrategy[Any]] = {
     bool: st.booleans(),
     bytes: st.sampled_from((*KEYS, b"", b"\0", b"\xff", b"x" * 5000)),
     type(None): st.none(),
+    msgspec.UnsetType: st.just(msgspec.UNSET),
 }
 
 

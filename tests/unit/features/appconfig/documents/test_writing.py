@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from registry.cli.appconfig.source import Unusable
 from registry.cli.appconfig.variables import VariableRules
 from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.documents.sources import Source, Style
 from registry.features.appconfig.documents.writing import (
     Unwritable,
     environment,
@@ -165,7 +165,7 @@ def test_a_tree_never_drops_a_value() -> None:
 
 
 def test_a_clash_of_variables_stops_only_a_host_that_wants_it() -> None:
-    offered = offered_variables(merge([file("{port: 5, a-b: 1, a_b: 2}")]))
-    assert VariableRules(["PORT"], "", {}).choose(offered)[0] == {"PORT": "5"}
+    offered = offered_variables(merge([file("{port: 5, a-b: 1, a_b: 2}")]), Style())
+    assert VariableRules(["PORT"], "", {}).choose(offered, ()).variables == {"PORT": "5"}
     with pytest.raises(Unusable, match="two values map to the variable A_B"):
-        VariableRules(["A_*"], "", {}).choose(offered)
+        VariableRules(["A_*"], "", {}).choose(offered, ())
