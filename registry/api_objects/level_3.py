@@ -92,6 +92,14 @@ def checked_advice(text: str, app: str) -> str:
     return _UNCHECKED_ADVICE.sub(lambda it: f"{it[1]}. {status_advice(app)}", text)
 
 
+# Instances in a rollout
+
+
+def is_restart_problem(problem: str) -> bool:
+    """Return `Instance.is_restart_problem` for the text of an instance's last failure."""
+    return problem.startswith("Restart check")
+
+
 # Commits and plugins
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.characters import SPACES
 from registry.features.appconfig.rollouts.fleet import own_health
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
@@ -26,7 +27,7 @@ from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
 from registry.state.level import state_level
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, Check, Service
+from registry.values.catalog import CRITICAL, Check, Service, is_restart_id
 
 _PROBLEM_MAX: Final = 500
 
@@ -60,16 +61,16 @@ def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -
     checks = _checks_of(tx, instance)
     health = GONE if checks is None else own_health(checks)
     trial = Trial(
-        instance=instance,
+        instance=replace(instance, is_restart_problem=None),
         number=number,
         step=step,
         taken_index=tx.index,
         changed_index=tx.index,
         health=health,
-        problem=_problem(checks),
         is_starting=health not in SERVING,
         has_served=health in SERVING,
     )
+    trial = _with_problem(tx, trial, checks)
     report = REPORTS.get(tx, instance.app, *instance.place)
     return _with_report(trial, report, is_new_error=False) if report else trial
 
@@ -122,12 +123,11 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
         return new
     has_fallen = old.is_serving and new.is_critical
     return replace(
-        new,
+        _with_problem(tx, new, checks),
         changed_index=tx.index,
         is_starting=not new.is_serving and not has_fallen,
         has_served=old.has_served or new.is_serving,
         failures=old.failures + has_fallen,
-        problem=_problem(checks) or old.problem,
         baked_index=0 if old.asked_index or checks is None else old.baked_index,
     )
 
@@ -151,14 +151,20 @@ def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
     return [*checks_of_instance(reader, service), *node_level_checks(reader, service.node)]
 
 
-def _problem(checks: list[Check] | None) -> str:
-    """Return why an instance is unhealthy, or "" if it is healthy."""
-    if checks is None:
-        return "it was deregistered"
-    failing = (each for each in checks if each.status == CRITICAL)
-    check = None if own_health(checks) in SERVING else next(failing, None)
-    if check is None:
-        return ""
+def _with_problem(reader: Reader, trial: Trial, checks: list[Check] | None) -> Trial:
+    """Record why an instance is unhealthy. A healthy instance keeps its last problem."""
+    problem, is_restart = "it was deregistered", False
+    if checks is not None:
+        failing = (each for each in checks if each.status == CRITICAL)
+        if own_health(checks) in SERVING or (check := next(failing, None)) is None:
+            return trial
+        problem, is_restart = _failure_text(check), is_restart_id(check.check_id)
+    if state_level(reader) >= FIELDS_LEVEL:
+        trial = replace(trial, instance=replace(trial.instance, is_restart_problem=is_restart))
+    return replace(trial, problem=problem)
+
+
+def _failure_text(check: Check) -> str:
     name = check.name or check.check_id
     title = name if name.endswith(" check") else f"check {name}"
     text = f"{title} was {check.status}: {check.output}".rstrip(": \n")

@@ -23,7 +23,7 @@ from registry.enums import OpenEnum
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.revisions import Profiles
-from registry.values.catalog import PASSING, RESTART_NAME, WARNING, fold
+from registry.values.catalog import PASSING, WARNING, fold
 from registry.values.fields.levels import Since
 from registry.values.health.capacity import MAINTENANCE
 
@@ -56,6 +56,9 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     has_checks: bool = False  # whether it has checks of its own
     is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
     is_new: bool = False  # whether it has registered since the rollout began
+    #: Whether `Trial.problem` comes from the restart check; None if that was not recorded. It is
+    #: stored here because `Trial` has no room for a field.
+    is_restart_problem: Annotated[bool | None, Since(4)] = None
 
     @property
     def place(self) -> Place:
@@ -110,7 +113,8 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     @property
     def has_only_restarted(self) -> bool:
         """Whether the instance's last failure is just its restart by `appconfig exec`."""
-        return self.problem.startswith(RESTART_NAME)
+        is_restart = self.instance.is_restart_problem
+        return level_3.is_restart_problem(self.problem) if is_restart is None else is_restart
 
     @property
     def runs_release(self) -> bool:

@@ -23,10 +23,19 @@ from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
 from registry.features.appconfig.rollouts.leader import next_command
 from registry.features.appconfig.rollouts.planning import with_first_state
 from registry.features.appconfig.rollouts.records import Rollout
+from registry.features.appconfig.rollouts.schemas import instance_object
 from registry.features.appconfig.rollouts.storage import attended_rollout, last_rollout, trials_of
 from registry.features.appconfig.serving.query import ReadSources
 from registry.state.catalog.commands import Deregister, Register
-from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, WARNING, Check, Service
+from registry.values.catalog import (
+    CRITICAL,
+    PASSING,
+    RESTART_PREFIX,
+    SERF_CHECK_ID,
+    WARNING,
+    Check,
+    Service,
+)
 from support.agents.state import newest_replica
 from support.inputs.releases import release_of, report_of
 
@@ -521,3 +530,15 @@ def test_the_work_for_a_failing_instance_does_not_grow_with_the_fleet() -> None:
         return sum(entry.callcount for entry in profile.getstats())
 
     assert calls(3000) < 2 * calls(100)
+
+
+@pytest.mark.parametrize("name", ["Restart check", "Neustart"])
+@pytest.mark.parametrize("is_restart", [True, False])
+def test_a_restart_is_known_by_the_id_of_its_check(name: str, is_restart: bool) -> None:
+    site = trying(1)
+    check_id = f"{RESTART_PREFIX}i0" if is_restart else "own"
+    for status in (CRITICAL, PASSING):
+        check = Check(check_id=check_id, name=name, service_id="i0", status=status)
+        site.replica.apply(Register(node="i0", address="10.0.0.1", checks=(check,)))
+    (trial,) = trials_of(site.reader, "web")
+    assert bool(instance_object(trial).problem) != is_restart
