@@ -461,6 +461,9 @@ class ReleaseDetails(msgspec.Struct, frozen=True, kw_only=True):
     overrides: Sequence[tuple[int, str]] = ()
     source: str = ""  # the plugin and its message, if a plugin made the release without a commit
     is_resumed: bool = False  # whether `release resume` has made it, from files that were waiting
+    #: After a `resume`, the rollback whose values new files still must not have, such as
+    #: "a rollback by Ann"; otherwise "".
+    guarded_by: str = ""
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):

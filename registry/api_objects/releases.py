@@ -95,7 +95,8 @@ class ApplicationObject(ApiObject, frozen=True):
     `Time` and `Message` describe that `Release`. Without `HasDefault`, a reader must name one of
     the `Profiles`. `Behind` means that the repository has newer files, and `Unclaimed` that it no
     longer has the application. `Overrides` does not count secrets. `PausedBy` says what has paused
-    its files, if they are paused.
+    its files, if they are paused. After `resume`, `GuardedBy` has that text for as long as files
+    with a rolled-back value still wait.
     """
 
     name: str
@@ -111,6 +112,7 @@ class ApplicationObject(ApiObject, frozen=True):
     overrides: int
     rollout: UnfinishedObject | None
     paused_by: Annotated[str, Since(3)] = ""
+    guarded_by: Annotated[str, Since(4)] = ""
 
 
 class RepositoryObject(ApiObject, frozen=True):

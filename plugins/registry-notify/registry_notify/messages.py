@@ -43,6 +43,11 @@ NEXT_STEPS = {
     "aborted": "`registry release status {app}` shows whether a change is left to revert",
     "applied": "`registry release status {app}` shows whether a change is left to revert",
 }
+#: Takes the place of those steps if the correction of a rolled-back value has failed.
+AFTER_RESUME = (
+    "If the change is in your files, correct it. Reverting only this change may bring back a value "
+    "that {rollback} took back, and such files wait again"
+)
 HELD: tuple[Event, str] = ("stopped", "is not served")
 
 
@@ -127,7 +132,9 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.failing and entry.action in ("failed", "unconfirmed"):
         instances = [f"{instance} on {node}" for node, instance in details.failing]
         text += f". {_names_are(instances)} affected"
-    if not entry.is_held and entry.action in NEXT_STEPS:
+    if details.guarded_by and entry.action in ("failed", "unconfirmed"):
+        text += f". {AFTER_RESUME.format(rollback=details.guarded_by)}"
+    elif not entry.is_held and entry.action in NEXT_STEPS:
         text += f". {NEXT_STEPS[entry.action].format(app=app, number=number)}"
     return _of_release(_message(context, event, text), entry, number)
 

@@ -316,6 +316,22 @@ async def test_waiting_files_and_their_resume_are_told(chat: Chat, agent: Guarde
     assert resumed.startswith("release 8 of web was resumed by")
 
 
+async def test_nobody_is_told_to_revert_a_failed_correction(chat: Chat, agent: Guarded) -> None:
+    await chat.texts_until_now(agent)  # so the plugin follows the timeline by now
+    for price in (10, 1):
+        await release_api.apply(agent, {"web/default.yaml": f"price: {price}"})
+    await agent.ok(release_api.APPLY, body=release_api.rollback())
+    await release_api.follow(agent, "web")
+    await release_api.apply(agent, {"web/default.yaml": "price: 11"})
+    await agent.ok(release_api.APPLY, body=release_api.resume())
+    await agent.until("release/rollout/web", lambda it: it["Release"] == 5 and it["Taken"])
+    report = {"Instance": "web", "Node": "n1", "Release": 3, "Rejected": 5, "Error": "no"}
+    await agent.ok("PUT appconfig/web/running", body=report)
+    await until(lambda: " 5 failed" in chat.messages[-1]["Text"])
+    failed = chat.messages[-1]["Text"]
+    assert ("such files wait again" in failed, "or revert it" in failed) == (True, False)
+
+
 async def test_a_message_names_the_overrides_that_went_back(chat: Chat, agent: Guarded) -> None:
     await release_api.apply(agent, {"web/default.yaml": "a: 1"})
     await release_api.follow(agent, "web")

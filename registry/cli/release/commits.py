@@ -31,10 +31,11 @@ from registry.cli.release.outcomes import (
     UNTRIED,
     WAIT_S,
     Follower,
+    read_applications,
     read_through_outage,
     validate_states,
 )
-from registry.cli.release.pauses import pause_advice
+from registry.cli.release.pauses import pause_advice, print_guards
 from registry.cli.release.plans import GROUPS_MAX, names_text, resume_text, warn
 from registry.cli.responses import decode
 from registry.client import ApiError
@@ -211,6 +212,7 @@ def _print_results(call: Invocation, results: list[CommitObject], *, is_success:
         for each in failed[:DETAILED_MAX]:
             if each.release:
                 Follower(call, each.release).print_evidence(each.application)
+                print_guards(read_applications(call, [each.application]))
 
 
 def print_heads(call: Invocation, app: str = "", repository: str = "") -> None:

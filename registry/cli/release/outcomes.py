@@ -21,7 +21,7 @@ from registry.cli.command import CommandError, Invocation, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of, state_text
 from registry.cli.output import replace_line
-from registry.cli.release.pauses import pause_advice
+from registry.cli.release.pauses import pause_advice, print_guards
 from registry.cli.release.plans import GROUPS_MAX, names_text, print_gaps
 from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, Response, key_path
@@ -261,6 +261,8 @@ class Follower:
         if state in _NEXT_STEPS and len(paused) < len(apps):
             app = apps[0] if len(apps) == 1 else "APP"
             screen.say(_NEXT_STEPS[state].format(number=self._number, app=app))
+        if status == ROLLED_BACK:
+            print_guards(known[:DETAILED_MAX])
 
     def print_evidence(self, app: str) -> None:
         rollout, _ = self._read_rollout(app, release=self._number)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from registry.api_objects.reasons import Reason
 from registry.api_objects.release_plans import ReleasePlanObject
 from registry.api_objects.releases import ApplicationObject
 from registry.cli.command import Invocation
+from registry.cli.on_call import screen
 from registry.cli.responses import decode
 from registry.errors import RegistryError
 
@@ -25,3 +28,14 @@ def pause_advice(call: Invocation, app: str) -> str:
         return ""
     plan = decode(answer, ReleasePlanObject)
     return plan.stopped[0].reason if plan.stopped else Reason("paused", paused_by).text(app)
+
+
+def print_guards(apps: Iterable[ApplicationObject]) -> None:
+    """Warn that rolled-back values stay blocked, although `resume` has ended the pause."""
+    for each in (it for it in apps if it.guarded_by and not it.paused_by):
+        screen.say(
+            f"Files of {each.name} wait again if they have a value that {each.guarded_by} took "
+            "back. Reverting only its correction would bring that rolled-back value back: correct "
+            "it again, or return to the files that are served.",
+            screen.YELLOW,
+        )

@@ -26,7 +26,7 @@ from registry.cli.output import print_json
 from registry.cli.release.commits import print_heads
 from registry.cli.release.directory import write_directory
 from registry.cli.release.outcomes import progress_text, summary_text
-from registry.cli.release.pauses import pause_advice
+from registry.cli.release.pauses import pause_advice, print_guards
 from registry.cli.release.plans import names_text, print_difference, value_text, warn
 from registry.cli.release.rollouts import put, read_application, release_number
 from registry.cli.responses import Decoded, decode
@@ -291,6 +291,7 @@ def _print_application(call: Invocation, app: str) -> None:
             "value: `registry release plan` checks them"
         )
         screen.say(f"{advice}.", screen.YELLOW)
+    print_guards([known] if known else [])
     print_heads(call, app, found.repository)
     if found.instances:
         heading = (

@@ -208,12 +208,27 @@ class _Week:
             if self._rng.random() < 0.5:  # a colleague does not read the advice
                 await self._put("release/apply", Resume=_APP)
             await self._expect_file(good)
+        for _ in range(self._rng.choice((0, 1, 1, 2))):
+            await self._revert_a_failed_correction(good, wrong)
         mended = self._rng.choice((good, next(self._tags)))
         await self._run_advised_commands(await self._push("file", mended))
         await self._expect_file(mended)
         if self._got["p0"]["banner"] != self._files["banner"]:
             self._fail("good release lost", "the banner still waits")
         self._cluster.note("advice followed")
+
+    async def _revert_a_failed_correction(self, good: int, wrong: int) -> None:
+        """The revert has the wrong value again. It comes after the failure, or during the try."""
+        self._fatal.add(correction := next(self._tags))
+        await self._run_advised_commands(await self._push("file", correction))
+        if self._rng.random() < 0.7:
+            await self._expect_file(good)
+        await self._run_advised_commands(await self._push("file", wrong))
+        if self._rng.random() < 0.5:  # a colleague does not read the advice
+            await self._put("release/apply", Resume=_APP)
+        await self._expect_file(good)
+        await asyncio.sleep(5 * _CHECK_S)  # the canary has recovered
+        self._cluster.note("failed corrections reverted")
 
     async def _run_advised_commands(self, answer: Any) -> None:
         """The chat repeats the reasons of `Stopped`."""

@@ -103,6 +103,7 @@ def _application(
         message=release.message if release else "",
         behind=is_listed and stays_behind(reader, current),
         paused_by=current.paused_by if is_listed else "",
+        guarded_by=current.guarded_by if is_listed else "",
         unclaimed=is_listed and claimant_of(reader, app) != current.repository,
         overrides=sum(not each.secret for each in revision.overrides) if is_listed else 0,
         rollout=_unfinished(permissions, reader, app) if is_listed else None,

@@ -38,6 +38,7 @@ from registry.features.appconfig.store.current import (
     current_of,
     delete_current,
     put_current,
+    put_guard,
     put_pause,
 )
 from registry.features.appconfig.store.edits import Edit
@@ -117,6 +118,8 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_by_hand: Annotated[bool, Since(2)] = False
     #: Application -> its new `Current.paused_by`.
     pauses: Annotated[dict[str, str], Since(3)] = {}
+    #: Application -> its new `Current.guarded_by`.
+    guards: Annotated[dict[str, str], Since(4)] = {}
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -169,6 +172,8 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
         for app, repeated in prepared.repeated:
             if (withdrawn := get_rollout(tx, app, repeated)) is not None:
                 put_rollout(tx, replace(withdrawn, changes=()))
+        for app, guarded_by in prepared.guards.items():  # files that are served at once end it
+            put_guard(tx, app, guarded_by)
         _begin_rollouts(tx, prepared, number or prepared.dequeued)
         for app, paused_by in prepared.pauses.items():
             put_pause(tx, app, paused_by)

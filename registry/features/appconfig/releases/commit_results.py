@@ -221,8 +221,9 @@ def _kept_back(
         return None
     if (newest := newest_files(current, reader)).content != wanted:
         return _overtaken(reader, app, newest.number)
-    if current.paused_by:
-        reason = reason or f"{pause_text(app, current.paused_by)}. {status_advice(app)}"
+    has_failed = any(app in each.applications and each.earlier_failure for each in commit.stops)
+    if paused_by := current.paused_by or ("" if has_failed else current.guarded_by):
+        reason = reason or f"{pause_text(app, paused_by)}. {status_advice(app)}"
         return CommitStandingObject(app, CommitState.PAUSED, level_3.checked_advice(reason, app))
     reason = reason or "its files have values of an earlier commit, which was rolled back"
     return CommitStandingObject(app, CommitState.TAKEN_BACK, level_3.checked_advice(reason, app))
@@ -303,6 +304,7 @@ class ReleaseOrigin(msgspec.Struct, frozen=True):
     overrides: tuple[tuple[int, str], ...] = ()
     source: Annotated[str, Since(3)] = ""  # a plugin and its message
     is_resumed: Annotated[bool, Since(4)] = False
+    guarded_by: Annotated[str, Since(4)] = ""
 
 
 class GetReleaseOrigin(
@@ -352,6 +354,7 @@ class GetReleaseOrigin(
         return 0, ReleaseOrigin(
             source=source,
             is_resumed=is_resumed,
+            guarded_by=current_of(reader, self.app).guarded_by,
             overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",
             commit_author=release.commit_author if release and changes_files else "",

@@ -314,7 +314,8 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree, reader: Reader)
             draft.row = None  # store no empty revision, so that readers see the file's error
     # The earlier permission check covered the repository's claims, which may not include this
     # application.
-    if draft.new is not None or ((draft.queue or draft.current.paused_by) and draft.edit.has_files):
+    has_obstacle = draft.queue or draft.current.paused_by or draft.current.guarded_by
+    if draft.new is not None or (has_obstacle and draft.edit.has_files):
         attempt.validate_stored_right([draft.app])
 
 

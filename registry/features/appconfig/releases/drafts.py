@@ -79,6 +79,7 @@ class AppDraft(msgspec.Struct):
     rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
     paused_by: str | None = None  # the new `Current.paused_by`, if it changes
+    guarded_by: str | None = None  # likewise
     overrules_queue: bool = False
     sets_aside: bool = False  # whether `pending` goes on waiting for approval, in the queue
     remainder: Remainder | None = None
@@ -169,6 +170,7 @@ class Draft:
             or each.overrules_queue
             or each.remainder
             or each.paused_by is not None
+            or each.guarded_by is not None
             for each in self.apps.values()
         )
 
@@ -220,6 +222,7 @@ class Draft:
             ended=tuple(each.app for each in apps if each.ends_pending),
             rollouts=tuple(rollouts),
             pauses={it.app: it.paused_by for it in apps if it.paused_by is not None},
+            guards={it.app: it.guarded_by for it in apps if it.guarded_by is not None},
             objects=new,
             size_bytes=sum(sizes),
             overruled={each.app: each.edit for each in apps if each.overrules_queue},

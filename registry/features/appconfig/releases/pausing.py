@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.api_objects.reasons import Reason, failure_text, pause_text
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.content import Content
@@ -25,6 +26,7 @@ from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.releases import Release, get_release, may_see
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import may_read_folder
+from registry.state.level import state_level
 from registry.storage.store import Reader
 
 #: The most characters of a rollback's message that a pause shows. A chat message must hold them.
@@ -44,13 +46,17 @@ class Obstacle(NamedTuple):
 async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obstacle | None:
     """Return what these files have to wait for. A revert or a `resume` waits for nothing."""
     paused_by = draft.current.paused_by
+    # Queued files have passed the guard already, perhaps by force.
+    guarded_by = "" if attempt.dequeued else draft.current.guarded_by
     setback = await attempt.read(_setback, attempt, draft)
-    if attempt.proposal.resumed or not (paused_by or setback):
+    if attempt.proposal.resumed or not (paused_by or guarded_by or setback):
         return None
     if not await _differ(attempt, draft, files, draft.old.content):
         return None
-    if paused_by:
-        return _pause_obstacle(attempt, draft, await remaining_in(attempt, draft, files))
+    if paused_by or guarded_by:
+        remaining = await remaining_in(attempt, draft, files)
+        if paused_by or remaining:
+            return _pause_obstacle(attempt, draft, remaining)
     if setback is None or await _is_reverted(attempt, draft, setback):
         return None
     failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
@@ -69,7 +75,7 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
 
 def _pause_obstacle(attempt: Attempt, draft: AppDraft, remaining: Remaining) -> Obstacle:
     app = draft.app
-    paused_by = draft.current.paused_by
+    paused_by = draft.current.paused_by or draft.current.guarded_by
     if not remaining:
         reason = Reason("paused", paused_by)
         text = reason.text(app)
@@ -88,7 +94,7 @@ def _pause_obstacle(attempt: Attempt, draft: AppDraft, remaining: Remaining) -> 
 async def resumption_refusal(attempt: Attempt) -> str:
     """Return why a drafted `resume` needs `-force`, or "" if it may go on."""
     draft = attempt.draft.apps[app := attempt.proposal.resumed]
-    paused_by = draft.current.paused_by
+    paused_by = draft.current.paused_by or draft.current.guarded_by
     if not paused_by:
         return ""
     remaining = await remaining_in(attempt, draft, (draft.new or draft.old).content)
@@ -146,7 +152,7 @@ async def update_pause(attempt: Attempt, draft: AppDraft) -> None:
                 _pause(attempt, draft)
             else:
                 _end_pause(draft)
-    elif draft.current.paused_by and not attempt.draft.is_by_hand:
+    elif (draft.current.paused_by or draft.current.guarded_by) and not attempt.draft.is_by_hand:
         if attempt.dequeued:
             wanted = (await attempt.read(newest_files, draft.current)).content
         if not await _differ(attempt, draft, wanted, draft.old.content):
@@ -175,6 +181,8 @@ def _pause(attempt: Attempt, draft: AppDraft) -> None:
 def _end_pause(draft: AppDraft) -> None:
     if draft.current.paused_by:
         draft.paused_by = ""
+    if draft.current.guarded_by:
+        draft.guarded_by = ""
 
 
 def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
@@ -191,12 +199,18 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     current = draft.current
     newest = newest_files(current, reader)
     is_new = bool(newest.content.files) and newest.content != draft.old.content
-    is_left_out = last_setback(app, reader) or is_behind(reader, current, draft.old)
+    is_left_out = (
+        current.guarded_by or last_setback(app, reader) or is_behind(reader, current, draft.old)
+    )
     if not (current.paused_by or (current.is_known and is_new and is_left_out)):
         raise Conflict(f"nothing of {app} is paused or waits: see `registry release status {app}`")
-    _end_pause(draft)
     if not is_new:
+        _end_pause(draft)
         return None
+    if current.paused_by:
+        draft.paused_by = ""
+        if state_level(reader) >= FIELDS_LEVEL:
+            draft.guarded_by = current.paused_by
     draft.edit = Edit(has_files=True)
     draft.new = Revision(newest.content, draft.base.overrides)
     draft.files_number = newest.number

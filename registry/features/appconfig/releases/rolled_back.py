@@ -1,11 +1,12 @@
 """Finds the rolled-back values that an application's files still have.
 
-The result only chooses the advice and guards `resume`. It never releases files, because an edit
-that looks like a correction may keep the mistake.
+The result chooses the advice, and guards `resume` and the files after it. It never ends a pause,
+because an edit that looks like a correction may keep the mistake.
 """
 
 from __future__ import annotations
 
+import math
 from typing import Final, NamedTuple
 
 from registry.features.appconfig.files.content import Content
@@ -13,6 +14,8 @@ from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.history import served_releases
+from registry.features.appconfig.rollouts.records import Rollout
+from registry.features.appconfig.rollouts.setbacks import FAILURES
 from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.current import Current
 from registry.features.appconfig.store.objects import get_revision
@@ -64,10 +67,14 @@ def _rolled_back_files(current: Current, reader: Reader) -> list[Content]:
     An empty `Content` stands for files that are no longer stored.
     """
     served = current.files_number
+    later = [each for each in rollouts_of(reader, current.app) if each.number > served]
+    first_pause = min((each.number for each in later if _may_have_paused(each)), default=math.inf)
     rollouts = [
         it
-        for it in rollouts_of(reader, current.app)
+        for it in later
         if it.is_withdrawn and it.files_number > served
+        # A correction that has failed on its canaries would otherwise block the next correction.
+        if not (_has_failed_on_canaries(it) and it.number > first_pause)
     ]
     found = [get_revision(reader, each.revision).content for each in rollouts]
     # An application that was not known yet got its repository's releases without a rollout.
@@ -78,3 +85,14 @@ def _rolled_back_files(current: Current, reader: Reader) -> list[Content]:
     if has_gap or not 0 < len(versions) <= _VERSIONS_MAX:
         return [*versions[-_VERSIONS_MAX:], Content()]
     return versions
+
+
+def _has_failed_on_canaries(rollout: Rollout) -> bool:
+    was_untried = rollout.is_open and rollout.open_index == rollout.began_index
+    return rollout.state in FAILURES and not was_untried
+
+
+def _may_have_paused(rollout: Rollout) -> bool:
+    """Whether it is a rollback, was ended by one, or has failed without canaries."""
+    was_ended = rollout.is_withdrawn and not rollout.state.is_published
+    return bool(rollout.rollback_of) or (was_ended and not _has_failed_on_canaries(rollout))

@@ -252,6 +252,8 @@ def _publish(tx: Transaction, rollout: Rollout) -> Rollout:
 def _serve(tx: Transaction, old: Current, new: Rollout | Current) -> None:
     if old.revision != new.revision:
         retain(tx, new.revision, {})
+    if new.files_number > old.files_number:
+        old = replace(old, guarded_by="")
     put_current(
         tx, replace(old, number=new.number, revision=new.revision, files_number=new.files_number)
     )

@@ -56,6 +56,10 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     queue: Annotated[tuple[int, ...], Since(2)] = ()
     #: What has paused the application's files, such as "a rollback by Ann"; "" if nothing has.
     paused_by: Annotated[str, Since(3)] = ""
+    #: The `paused_by` of a pause that `resume` has ended. Files with a rolled-back value still
+    #: wait, until a revert or until newer files are served.
+    guarded_by: Annotated[str, Since(4)] = ""
+    # A 16th field would change the bytes of all stored rows: msgpack's map header would grow.
 
     @property
     def has_row(self) -> bool:
@@ -145,6 +149,12 @@ def put_pause(tx: Transaction, app: str, paused_by: str) -> None:
     if (row := CURRENT.get(tx, app)) is not None:
         put_current(tx, replace(row, paused_by=paused_by))
         touch_release(tx, row.number)
+
+
+def put_guard(tx: Transaction, app: str, guarded_by: str) -> None:
+    """Guard a known application against its rolled-back values, or end that with ""."""
+    if (row := CURRENT.get(tx, app)) is not None:
+        put_current(tx, replace(row, guarded_by=guarded_by))
 
 
 def delete_current(tx: Transaction, app: str) -> None:

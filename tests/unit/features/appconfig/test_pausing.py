@@ -8,8 +8,8 @@ import pytest
 
 from registry.api_objects import level_3
 from registry.api_objects.rollouts import State
-from support.access.guarded import Guarded, rules
-from support.inputs.release_api import APPLY, PLAN, apply, read, resume, rollback, stops
+from support.access.guarded import ROOT, Guarded, rules
+from support.inputs.release_api import APPLY, PLAN, apply, follow, read, resume, rollback, stops
 
 WEB = "web/default.yaml"
 RESUME = "`registry release resume web`"
@@ -115,3 +115,64 @@ def test_the_stored_advice_of_the_last_version_is_not_shown(advice: str) -> None
     assert ("resume" in paused, "`registry release status web`" in paused) == (False, True)
     failed = f"its files have the values of release 2, which was taken back{advice}"
     assert shown(failed) == failed
+
+
+# After `resume`
+
+WRONG = {WEB: "price: 7777"}
+
+
+async def fail(agent: Guarded, answer: Any) -> None:
+    """Let the canary reject this release."""
+    number = answer["Number"]
+    await agent.until("release/rollout/web", lambda it: it["Release"] == number and it["Taken"])
+    served = (await agent.ok("GET release/status/web"))["Release"]
+    report = {"Instance": "web", "Node": "n1", "Release": served}
+    await agent.ok("PUT appconfig/web/running", body=report | {"Rejected": number, "Error": "no"})
+    await agent.until("release/rollout/web", lambda it: it["State"] == "failed")
+    await agent.ok("PUT appconfig/web/running", body=report)
+
+
+async def resume_a_correction(agent: Guarded, **fields: Any) -> Any:
+    await roll_back(agent, {WEB: "price: 10"}, WRONG)
+    await follow(agent, "web")
+    await apply(agent, {WEB: "price: 12\nfatal: 1"})
+    return await agent.ok(APPLY, body=resume() | fields)
+
+
+@pytest.mark.parametrize("has_failed", [True, False], ids=["failed", "running"])
+@pytest.mark.parametrize("fields", [{}, {"Now": True}, {"Only": ["web"]}], ids=str)
+async def test_the_revert_of_a_correction_waits(
+    agent: Guarded, has_failed: bool, fields: dict[str, Any]
+) -> None:
+    resumed = await resume_a_correction(agent)
+    if has_failed:
+        await fail(agent, resumed)
+    (stop,) = (await apply(agent, WRONG, **fields))["Stopped"]
+    assert "a rolled-back value in price" in stop["Reason"]
+    assert await agent.status(APPLY, body=resume()) == 409
+    assert await read(agent, "web") == {"price": 10}
+    await agent.ok(APPLY, body=resume(force=True) | {"Now": True})
+    assert await read(agent, "web") == {"price": 7777}
+
+
+async def test_a_failed_correction_blocks_no_further_one(
+    agent: Guarded, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await fail(agent, resumed := await resume_a_correction(agent))
+    assert await agent.run_command(ROOT, "release wait", str(resumed["Number"])) == 3
+    assert "wait again if they have a value that a rollback" in capsys.readouterr().out
+    await fail(agent, await agent.ok(APPLY, body=resume()))
+    assert stops(await apply(agent, WRONG))
+    assert not stops(await apply(agent, {WEB: "price: 12"}, Now=True))
+    assert await read(agent, "web") == {"price": 12}
+
+
+@pytest.mark.parametrize("ending", ["revert", "newer files", "resume -now"])
+async def test_the_guard_ends(agent: Guarded, ending: str) -> None:
+    resumed = await resume_a_correction(agent, Now=ending == "resume -now")
+    if ending != "resume -now":
+        await fail(agent, resumed)
+        await apply(agent, {WEB: "price: 10" if ending == "revert" else "price: 13"}, Now=True)
+    await apply(agent, WRONG, Now=True)
+    assert await read(agent, "web") == {"price": 7777}
