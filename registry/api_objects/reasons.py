@@ -15,7 +15,7 @@ Cause = OpenEnum[Literal[
     "", "rolled-back", "already-served",
     # Why a release has no steps
     "first", "immediate", "rollback", "removal", "no-change", "unused-profiles", "no-instance",
-    "no-follower",
+    "no-follower", "left-untried",
     # Why files wait
     "paused", "paused-with-value", "paused-uncertain", "failed-before", "harm-lasts", "waits",
 ]]  # fmt: skip
@@ -55,6 +55,9 @@ SENTENCES: Final[dict[Cause, str]] = {
     "no-instance": "no instance is registered, so no health check can roll it back. "
     "If a service with another name reads it, list that under `services` in the manifest",
     "no-follower": f"no healthy instance is known to reload its configuration; {NEXT_START}",
+    "left-untried": "no healthy instance was known to reload its configuration, and {detail} of "
+    "the instances left after getting the release. If it made them exit, run "
+    "`registry release rollback {app}`",
     **_WAITING,
 }
 

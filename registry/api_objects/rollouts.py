@@ -123,7 +123,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
 
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
     release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
-    `Warning` names its profiles that select nothing.
+    `Warning` names its profiles that select nothing, and variables that its program does not get.
     """
 
     node: str

@@ -6,6 +6,8 @@ import msgspec
 
 #: The header with which an agent confirms `?expand`. Version 0.11 ignores that parameter.
 EXPANDED_HEADER = "X-Registry-Expanded"
+#: The most names of variables in each list of a report, and the most characters of each.
+NAMES_MAX, NAME_CHARACTERS_MAX = 5, 128
 
 
 class VariableObject(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):

@@ -274,11 +274,11 @@ class Fleet(NamedTuple):
         assert reason in bad["Reason"]
         self.wait(lambda: self.has(5), "the former release")
 
-    def completes(self, change: dict[str, str], serving_min: int, report: str = "applied") -> None:
+    def completes(
+        self, change: dict[str, str], serving_min: int, seen: str = "applied it and stayed healthy"
+    ) -> None:
         good = self.roll_out(change, serving_min, Bake="200ms", Grace="1h")
-        assert (
-            f"{self.size} of {self.size} instances {report} it and stayed healthy" in good["Reason"]
-        ), good
+        assert f"{self.size} of {self.size} instances {seen}" in good["Reason"], good
         self.wait(lambda: self.has(7), "the new release")
 
 
@@ -310,7 +310,7 @@ def test_rollouts_to_spring(spring_application: Path, site: AppAgent) -> None:
         urls = [f"http://127.0.0.1:{each}/actuator/health/readiness" for each in ports]
         fleet.wait(lambda: all(fleet.client.get(it).is_success for it in urls), "readiness")
         fleet.rolls_back("many", "failed a check")
-        fleet.completes(CHANGE, serving_min=2, report="fetched")
+        fleet.completes(CHANGE, serving_min=2, seen="fetched it and stayed healthy")
 
 
 WSGI = """
@@ -375,8 +375,9 @@ def test_rollouts_to_programs_that_restart(site: AppAgent, monkeypatch: pytest.M
         fleet.rolls_back("many", "rejected it", grace="1h")
         fleet.rolls_back("0", "failed a check")
         # One restarts at a time, but a round of requests can meet two restarts.
-        fleet.completes(CHANGE, serving_min=3)
-        fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5)
+        seen = "applied it, but only the port was checked"
+        fleet.completes(CHANGE, serving_min=3, seen=seen)
+        fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5, seen=seen)
 
 
 def test_some_programs_serve_while_a_release_is_taken_back(site: AppAgent) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
+from registry.api_objects.variables import NAMES_MAX
 from registry.cli.appconfig.source import RESPONSE_S, is_outage
 from registry.cli.appconfig.supervisor import Changed
 from registry.cli.command import without_unset
@@ -22,8 +23,6 @@ from registry.values.text.durations import SECOND
 
 #: How often a report is repeated, since a restore or the removal of the node silently drops it.
 REPEAT_S = 60.0
-#: The most names of variables in each list of a report.
-NAMES_MAX = 5
 #: The check's notes are this prefix and a random id. They tell our registration from that of
 #: another process with the same service id.
 NOTES_PREFIX = "Registration "

@@ -57,7 +57,7 @@ _STATES: Final = {
     CommitState.PAUSED: (NO_RESULT, "is paused for {}"),
     CommitState.WATCHED: (
         NO_RESULT,
-        "is served to {} without canaries, and a failure still rolls it back",
+        "is served to {} without canaries, and its instances are still being watched",
     ),
     CommitState.UNTRIED: (UNTRIED, "is served to {}, but was not tried on a canary"),
     CommitState.OVERTAKEN: (UNFINISHED, "was overtaken for {}"),

@@ -199,9 +199,11 @@ class Follower:
             rollout, index = self._read_rollout(app, release=number)
             if not _is_watched(rollout):
                 return
+            watch = "Watching health: a failure still rolls it back"
+            if not rollout.taken:
+                watch = "No instance is healthy, so none can show a failure. Watching for exits"
             self._show(
-                f"Release {self._number} is served to all of {app}, without canaries. "
-                "Watching health: a failure still rolls it back"
+                f"Release {self._number} is served to all of {app}, without canaries. {watch}"
             )
             while _is_watched(rollout):
                 rollout, index = self._read_rollout(app, index, release=number)

@@ -15,6 +15,7 @@ from registry.features.appconfig.rollouts.lifecycle import (
     end_activity,
     end_rollout,
     end_switching,
+    opened,
     take,
 )
 from registry.features.appconfig.rollouts.planning import with_first_state
@@ -303,4 +304,4 @@ def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
         return rollout
     put_current(tx, replace(current_of(tx, rollout.app), is_open=True))
     note_rollout(tx, rollout, "step", "released to all instances; watching their health")
-    return replace(rollout, open_index=tx.index)
+    return opened(tx, rollout)

@@ -13,7 +13,7 @@ from registry.api_objects.reasons import NEXT_START, Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.choosing import Group, grouped, groups_of, paced
-from registry.features.appconfig.rollouts.fleet import Candidate
+from registry.features.appconfig.rollouts.fleet import Candidate, count_departures
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     CONFIRMING,
@@ -124,7 +124,7 @@ def decide(
         if judgement.verdict != "pass":
             return _await_judges(rollout, judgement, watch)
         return Advance(rollout.step, CONFIRMING) if is_baked else _hold(rollout, "")
-    left = sum(each.number == rollout.number and each.has_left for each in trials)
+    left = count_departures(rollout, trials, fleet)
     return _confirm(rollout, fleet, groups, left, judgement, watch)
 
 
@@ -436,23 +436,33 @@ def _delay(groups: Sequence[Group]) -> str:
 
 def _observations(trials: Sequence[Trial], fleet: Sequence[Candidate], terms: Terms) -> str:
     healthy = [each for each in trials if each.runs_release]
-    applied = sum(each.has_applied for each in healthy)
-    fetched = sum(each.has_release for each in healthy) - applied
+    listening = {each.instance.place for each in fleet if each.has_only_port_check}
+    by_port = [each for each in healthy if each.instance.place in listening]
+    others = [each for each in healthy if each.instance.place not in listening]
+    applied = sum(each.has_applied for each in others)
+    fetched = sum(each.has_release for each in others) - applied
     untested = {each.instance.place for each in fleet if each.has_only_heartbeat}
     accepted = sum(each.has_applied and each.instance.place in untested for each in healthy)
     counts = {
         "applied it and stayed healthy": applied - accepted,
         "accepted the values, but had only a heartbeat": accepted,
         "fetched it and stayed healthy": fetched,
-        "stayed healthy, but did not report it": len(healthy) - applied - fetched,
+        "stayed healthy, but did not report it": len(others) - applied - fetched,
+        "applied it, but only the port was checked": sum(it.has_applied for it in by_port),
+        "got it, but only the port was checked": sum(not it.has_applied for it in by_port),
         "had no check that could show a failure": sum(not it.instance.has_checks for it in healthy),
         "did not end up healthy with it": len(trials) - len(healthy),
     }
     found = (f"{_some(count, len(trials))} {text}" for text, count in counts.items() if count)
     text = f"{'; '.join(found)} (watched for {duration_text(terms.bake_ms)} per step)"
     if accepted:
-        text += '; to test more, register with health="/path" or check=function'
-    return f"{text}; {NEXT_START}" if applied < len(healthy) else text
+        text += (
+            '; to test more, register with health="/path" or check=function, '
+            "or add -health to `appconfig exec`"
+        )
+    elif by_port:
+        text += "; to notice a hanging program, add -health to `appconfig exec`, or an HTTP check"
+    return text if all(each.has_applied for each in healthy) else f"{text}; {NEXT_START}"
 
 
 def _some(count: int, total: int) -> str:

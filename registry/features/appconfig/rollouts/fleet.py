@@ -6,7 +6,15 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
-from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Place, Rollout
+from registry.features.appconfig.rollouts.records import (
+    GONE,
+    LEFT,
+    SERVING,
+    Instance,
+    Place,
+    Rollout,
+    Trial,
+)
 from registry.features.appconfig.store.reports import REPORTS, Report
 from registry.features.appconfig.store.revisions import Profiles
 from registry.membership.agent_tags import is_consul
@@ -21,13 +29,15 @@ from registry.values.catalog import (
     InstanceHealth,
     fold,
     is_maintenance_id,
+    is_restart_id,
 )
 from registry.values.health.capacity import MAINTENANCE
 from registry.values.health.traffic import locality_of
 from registry.values.leases import lease_node
 from registry.values.members import Member
 
-#: The type and name of the Python client's check, if it runs no function of the application.
+#: The type and name of a check that runs no code of the application: that of a worker under
+#: `appconfig exec`, or that of the Python client without a function.
 _BARE_HEARTBEAT = ("ttl", "Heartbeat")
 
 
@@ -40,6 +50,7 @@ class Candidate(NamedTuple):
     labels: frozenset[str] = frozenset()
     create_index: int = 0  # the index at which the instance registered
     has_only_heartbeat: bool = False  # its check shows only that the process runs
+    has_only_port_check: bool = False  # its checks show only that the program listens
 
     @property
     def is_serving(self) -> bool:
@@ -104,6 +115,13 @@ def read_fleet(
     return fleet
 
 
+def count_departures(rollout: Rollout, trials: Iterable[Trial], fleet: Iterable[Candidate]) -> int:
+    """Count the instances that have left with the release, also those that were down before."""
+    present = {each.instance.place for each in fleet if each.health not in LEFT}
+    left = {it.instance.place for it in trials if it.number == rollout.number and it.has_left}
+    return len(left | (set(rollout.down) - present))
+
+
 def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
     """The distinct sets of profiles that the readers of an application report, sorted."""
     return sorted({each.profiles for each in REPORTS.scan(reader, app)})
@@ -134,8 +152,16 @@ def _candidate(
         is_new=service.create_index > rollout.began_index,
     )
     labels = frozenset(_labels(found))
-    is_bare = [(each.type, each.name) for each in checks] == [_BARE_HEARTBEAT]
-    return Candidate(instance, own_health(found.checks), labels, service.create_index, is_bare)
+    usual = [each for each in checks if not is_restart_id(each.check_id)]
+    probes = [each.type for each in usual if (each.type, each.name) != _BARE_HEARTBEAT]
+    return Candidate(
+        instance,
+        own_health(found.checks),
+        labels,
+        service.create_index,
+        has_only_heartbeat=bool(usual) and not probes,
+        has_only_port_check=bool(probes) and all(each in ("tcp", "udp") for each in probes),
+    )
 
 
 def _labels(found: InstanceHealth) -> Iterator[str]:

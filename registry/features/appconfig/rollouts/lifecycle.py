@@ -5,10 +5,11 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.evidence import new_trial
-from registry.features.appconfig.rollouts.fleet import read_fleet
+from registry.features.appconfig.rollouts.fleet import count_departures, read_fleet
 from registry.features.appconfig.rollouts.records import (
     BAKING,
     RETURNING,
@@ -21,6 +22,7 @@ from registry.features.appconfig.rollouts.records import (
 from registry.features.appconfig.rollouts.storage import (
     ACTIVITIES,
     RESULTS,
+    SHOWN_MAX,
     TOPIC,
     Evidence,
     activity_of,
@@ -51,6 +53,7 @@ from registry.features.appconfig.store.releases import (
 )
 from registry.state.base import Transaction
 from registry.state.level import state_level
+from registry.values.catalog import CRITICAL
 
 
 def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
@@ -153,6 +156,13 @@ def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: l
     put_trials(tx, activity_of(tx, rollout.app), trials + taken, served)
 
 
+def opened(tx: Transaction, rollout: Rollout) -> Rollout:
+    """Return the rollout as it is once all readers get its release."""
+    fleet = read_fleet(tx, rollout) if state_level(tx) >= FIELDS_LEVEL else []
+    down = [each.instance.place for each in fleet if each.health == CRITICAL]
+    return replace(rollout, open_index=tx.index, down=tuple(down[:SHOWN_MAX]))
+
+
 def _taken_over(
     tx: Transaction, trials: list[Trial], instances: list[Instance], number: int, step: int = 0
 ) -> list[Trial]:
@@ -205,7 +215,7 @@ def _hand_over(
     if earlier is not None and earlier.number != number and earlier.phase:
         if earlier.phase != RETURNING:
             _put_evidence(tx, earlier)
-        put_rollout(tx, replace(earlier, phase=""))
+        put_rollout(tx, replace(_with_departures(tx, earlier), phase=""))
     if fallback is not None:
         retain(tx, fallback.revision, {})
     if activity.fallback is not None:
@@ -435,7 +445,15 @@ def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
     trials = _taken_over(tx, earlier, instances, rollout.number)
     _hand_over(tx, app, rollout.number, trials, rollout.number, fallback or current_of(tx, app))
     rollout = replace(rollout, began_index=tx.index, began_ms=tx.now_ms, ready_ms=tx.now_ms)
-    return in_phase(tx, replace(rollout, open_index=tx.index, planned_steps=()), BAKING)
+    return in_phase(tx, replace(opened(tx, rollout), planned_steps=()), BAKING)
+
+
+def _with_departures(tx: Transaction, rollout: Rollout) -> Rollout:
+    """At the end of its watch, add to an untried release's result how many instances have left."""
+    if rollout.state is not State.UNTRIED or state_level(tx) < FIELDS_LEVEL:
+        return rollout
+    left = count_departures(rollout, trials_of(tx, rollout.app), read_fleet(tx, rollout))
+    return rollout.in_state(State.UNTRIED, Reason("left-untried", str(left))) if left else rollout
 
 
 def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:

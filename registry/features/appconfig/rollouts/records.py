@@ -208,6 +208,9 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_queued: Annotated[bool, Since(2)] = False  # whether it is in `Current.queue`
     is_approved: Annotated[bool, Since(2)] = False  # whether it was approved while it was queued
 
+    #: The instances that were critical at `open_index`. They get the release, but have no vote.
+    down: Annotated[tuple[Place, ...], Since(4)] = ()
+
     @property
     def why(self) -> Reason:
         """Why the rollout has its state."""

@@ -15,6 +15,7 @@ from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObje
 from registry.api_objects.variables import EXPANDED_HEADER
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
+from registry.features.appconfig.serving.missed_variables import valid_names
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import (
     WARNING_HEADER,
@@ -31,7 +32,7 @@ from registry.features.appconfig.serving.rejections import describe_rejection
 from registry.features.appconfig.serving.rendering import TEXTS, VARIABLES, as_document
 from registry.features.appconfig.serving.reporting import Outbox
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
-from registry.features.appconfig.store.reports import Report
+from registry.features.appconfig.store.reports import MissedVariables, Report
 from registry.features.appconfig.store.rights import folder_of
 from registry.http.api import (
     ApiRequest,
@@ -268,6 +269,9 @@ class RunningBody(ApiObject, frozen=True):
 
     `Follows` is false for a program that reads only at its start. `Node` is needed if several nodes
     have the id, and the agent does not hold the instance.
+
+    `Unfilled` names environment variables that no value fills, and `ChangesLeftOut` changed ones
+    that the program does not get. Five names of each list are kept, and any other text is dropped.
     """
 
     instance: Annotated[str, Meta(min_length=1)]
@@ -279,6 +283,8 @@ class RunningBody(ApiObject, frozen=True):
     setting: str | None = None
     rejected: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
     follows: bool = True
+    unfilled: list[str] | None = None
+    changes_left_out: list[str] | None = None
 
 
 @routes.put(
@@ -314,6 +320,7 @@ async def running(request: ApiRequest) -> ApiResponse:
         reason,
         rejected=body.rejected or 0,
         follows=body.follows,
+        missed=MissedVariables(valid_names(body.unfilled), valid_names(body.changes_left_out)),
     )
     if outcome is Outcome.STORED:
         return ApiResponse()

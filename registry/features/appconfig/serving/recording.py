@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import enum
 from collections import defaultdict
-from itertools import islice
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice, repeat
 from typing import Annotated, Final
 
 import msgspec
@@ -22,12 +23,14 @@ from registry.features.appconfig.store.current import current_of, member_service
 from registry.features.appconfig.store.reports import (
     APPLIED,
     FETCHED,
+    NONE_MISSED,
     REJECTED,
     REPORTERS,
     REPORTS,
+    MissedVariables,
     Report,
-    Reporter,
     bucket_of,
+    reporter_at,
     reports_topic,
 )
 from registry.features.appconfig.store.rights import prefix_of
@@ -37,6 +40,7 @@ from registry.state.catalog.records import fold, get_service
 from registry.storage.store import Reader
 from registry.values.catalog import Service
 from registry.values.fields.bounds import Bound, TimeMs, Unsigned
+from registry.values.fields.levels import Since
 
 #: The most applications about which one instance may report.
 APPLICATIONS_MAX: Final = 16
@@ -111,6 +115,8 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
     #: The ids of further instances that report the same as the first notice. This is common after a
     #: release.
     others: Annotated[tuple[str, ...], Bound(max_length=STORED_AT_ONCE)] = ()
+    #: For each of `all_notices`; empty if no instance misses a variable.
+    missed: Annotated[tuple[MissedVariables, ...], Bound(max_length=STORED_AT_ONCE), Since(4)] = ()
 
     repeatable = True
     is_contested = True
@@ -134,24 +140,37 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
 
     def apply(self, tx: Transaction) -> Refused | None:
         members = member_services(tx, current_of(tx, self.app))
-        for notice in self.all_notices:
-            if refused := self._store(tx, notice, members):
+        for notice, missed in _paired(self.all_notices, self.missed):
+            if refused := self._store(tx, notice, missed, members):
                 return refused
         return None
 
-    def _store(self, tx: Transaction, notice: Notice, members: set[str]) -> Refused | None:
+    def _store(
+        self, tx: Transaction, notice: Notice, missed: MissedVariables, members: set[str]
+    ) -> Refused | None:
         key = fold(notice.node), fold(notice.instance)
         if (service := _member_at(tx, members, *key)) is None:
             return Refused(f"{self.app} has no such instance: {notice.instance}", "not-found")
         old = REPORTS.get(tx, self.app, *key)
         time_ms = max(0, tx.now_ms - notice.age_ms)
         is_overtaken = old and notice.age_ms and old.time_ms > time_ms
-        if is_overtaken or (new := notice.after(old, service)) is None:
+        if is_overtaken:
             return None
-        if old is None:
-            if len(applications := _applications(tx, key)) >= APPLICATIONS_MAX:
+        new = notice.after(old, service)
+        before = reporter = reporter_at(tx, *key)
+        if new and not old:
+            if len(reporter.applications) >= APPLICATIONS_MAX:
                 return Refused(Outcome.FULL.value, "bad-request")
-            REPORTERS.put(tx, Reporter((*applications, self.app)), *key)
+            reporter = replace(reporter, applications=(*reporter.applications, self.app))
+        if not notice.is_fetch:
+            by_app = (reporter.missed or {}) | {self.app: missed}
+            kept = {app: each for app, each in by_app.items() if each != NONE_MISSED}
+            reporter = replace(reporter, missed=kept or msgspec.UNSET)
+        if reporter != before:
+            REPORTERS.put(tx, reporter, *key)
+            tx.touch(reports_topic(self.app))
+        if new is None:
+            return None
         since_ms = old.since_ms if old and old.release == new.release else time_ms
         REPORTS.put(tx, replace(new, time_ms=time_ms, since_ms=since_ms), self.app, *key)
         tx.touch(reports_topic(self.app))
@@ -166,8 +185,10 @@ def _member_at(reader: Reader, members: set[str], node: str, instance: str) -> S
     return service if service and fold(service.name) in members else None
 
 
-def _applications(reader: Reader, key: tuple[str, str]) -> tuple[str, ...]:
-    return (REPORTERS.get(reader, *key) or Reporter()).applications
+def _paired(
+    notices: Sequence[Notice], missed: Sequence[MissedVariables]
+) -> Iterator[tuple[Notice, MissedVariables]]:
+    return zip(notices, chain(missed, repeat(NONE_MISSED)), strict=False)
 
 
 class Outcome(enum.Enum):
@@ -192,6 +213,7 @@ class CheckReports(
     app: _Name
     node: str
     notices: Annotated[tuple[Notice, ...], Bound(max_length=CHECKED_AT_ONCE)]
+    missed: Annotated[tuple[MissedVariables, ...], Bound(max_length=CHECKED_AT_ONCE), Since(4)] = ()
 
     visible = unfiltered
 
@@ -206,10 +228,10 @@ class CheckReports(
             return index, [(Outcome.DENIED, "")] * len(self.notices)
         members = member_services(reader, current_of(reader, self.app))
         near = [
-            (it, _member_at(reader, members, it.node or self.node, it.instance))
-            for it in self.notices
+            (it, missed, _member_at(reader, members, it.node or self.node, it.instance))
+            for it, missed in _paired(self.notices, self.missed)
         ]
-        lost = {fold(it.instance) for it, at in near if not (it.node or _owns(permissions, at))}
+        lost = {fold(it.instance) for it, _, at in near if not (it.node or _owns(permissions, at))}
         far = defaultdict[str, list[Service]](list)
         for name in sorted(members):
             if permissions.would_allow("service", name, "write"):
@@ -220,18 +242,24 @@ class CheckReports(
             return not is_on_other_host(reader, service, self.node)
 
         outcomes = []
-        for notice, service in near:
+        for notice, missed, service in near:
             found = [] if notice.node else far.get(fold(notice.instance), [])
             if notice.is_loopback:
                 found = list(islice(filter(is_possible, found), 2))
             if len(found) > 1:
                 outcomes.append((Outcome.AMBIGUOUS, ""))
             else:
-                outcomes.append(self._judge(permissions, reader, notice, [*found, service][0]))
+                own = found[0] if found else service
+                outcomes.append(self._judge(permissions, reader, notice, missed, own))
         return index, outcomes
 
     def _judge(
-        self, permissions: Permissions, reader: Reader, notice: Notice, service: Service | None
+        self,
+        permissions: Permissions,
+        reader: Reader,
+        notice: Notice,
+        missed: MissedVariables,
+        service: Service | None,
     ) -> tuple[Outcome, str]:
         if service is None:
             return Outcome.WAITING, ""
@@ -239,9 +267,12 @@ class CheckReports(
             return Outcome.DENIED, ""
         key = fold(service.node), fold(service.id)
         old = REPORTS.get(reader, self.app, *key)
-        if old is None and len(_applications(reader, key)) >= APPLICATIONS_MAX:
+        reporter = reporter_at(reader, *key)
+        if old is None and len(reporter.applications) >= APPLICATIONS_MAX:
             return Outcome.FULL, ""
-        return Outcome.NEW if notice.after(old, service) else Outcome.STORED, service.node
+        misses_others = not notice.is_fetch and missed != reporter.missed_of(self.app)
+        is_new = misses_others or notice.after(old, service)
+        return Outcome.NEW if is_new else Outcome.STORED, service.node
 
 
 def _owns(permissions: Permissions, service: Service | None) -> bool:

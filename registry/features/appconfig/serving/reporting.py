@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.reading import read
+from registry.api_objects.level_3 import write_in_either_form
 from registry.errors import Overloaded, PermissionDenied, RegistryError, Unavailable
 from registry.features.appconfig.serving.instances import WatchInstances, is_loopback
 from registry.features.appconfig.serving.query import Selection
@@ -34,7 +35,7 @@ from registry.features.appconfig.serving.recording import (
     Outcome,
     StoreReports,
 )
-from registry.features.appconfig.store.reports import bucket_of
+from registry.features.appconfig.store.reports import NONE_MISSED, MissedVariables, bucket_of
 from registry.http.api import ApiRequest
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
@@ -79,6 +80,7 @@ class _Entry(msgspec.Struct, eq=False):
     notice: Notice
     claim: Claim
     bucket: int
+    missed: MissedVariables = NONE_MISSED
     made_s: float = 0
     fetched_index: int = 0
     #: The result of the last `CheckReports`. Reset when an instance whose id has the same hash
@@ -187,6 +189,7 @@ class Outbox:
         *,
         rejected: int,
         follows: bool,
+        missed: MissedVariables,
     ) -> Outcome:
         """Report "applied", or "rejected" if there is an `error`. Raises the servers' errors."""
         app, profiles, instance, node = selection
@@ -215,6 +218,7 @@ class Outbox:
         )
         if (entry := self._keep(request, key, notice)) is None:
             raise _too_many()
+        entry.missed = missed
         entry.answers.append(answer := asyncio.get_running_loop().create_future())
         self._renew(entry)
         result: Outcome | Exception = await answer
@@ -331,9 +335,14 @@ class Outbox:
     async def _check(self, caller: Caller, app: str, batch: _Batch) -> _Batch:
         """Ask the servers which notices have to be written, and return these with their nodes."""
         query = CheckReports(
-            app=app, node=caller.agent.node_name, notices=tuple(it for _, it in batch)
+            app=app,
+            node=caller.agent.node_name,
+            notices=tuple(it for _, it in batch),
+            missed=_missed_in(batch),
         )
-        result = await read(caller, query, ReadOptions())
+        result = await write_in_either_form(
+            lambda it: read(caller, it, ReadOptions()), query, missed=()
+        )
         news = []
         for (entry, notice), (outcome, node) in zip(batch, result.value, strict=True):
             # Do not advance `checked_index` if `take` filled in the node from an earlier check: the
@@ -359,8 +368,9 @@ class Outbox:
 
     async def _write(self, caller: Caller, app: str, batch: _Batch) -> bool:
         command = StoreReports.of(app, *[notice for _, notice in batch])
+        command = replace(command, missed=_missed_in(batch))
         try:
-            is_stored = await caller.write(command) is None
+            is_stored = await write_in_either_form(caller.write, command, missed=()) is None
         except PermissionDenied:  # the next `CheckReports` finds out which reports are denied
             is_stored = False
         for entry, notice in batch:
@@ -414,6 +424,11 @@ class Outbox:
         limit_s = time.monotonic() - KEPT_S
         while (oldest := next(iter(self._entries.values()), None)) and oldest.made_s < limit_s:
             self._drop(oldest.key)
+
+
+def _missed_in(batch: _Batch) -> tuple[MissedVariables, ...]:
+    missed = tuple(entry.missed for entry, _ in batch)
+    return () if all(each == NONE_MISSED for each in missed) else missed
 
 
 def _too_many() -> Overloaded:

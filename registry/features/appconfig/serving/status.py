@@ -21,6 +21,7 @@ from registry.features.appconfig.rollouts.storage import (
     trials_of,
     unfinished_rollout,
 )
+from registry.features.appconfig.serving.missed_variables import missed_warning
 from registry.features.appconfig.serving.query import Choice, choose_release
 from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
 from registry.features.appconfig.store.current import (
@@ -52,7 +53,7 @@ class Status(msgspec.Struct, frozen=True):
     served: list[int]  # the release that the instance of each report gets
     repository: str
     is_behind: bool
-    #: By position in `reports`: the text that names the instance's profiles that select nothing.
+    #: By position in `reports`: the text that names the instance's unused profiles and variables.
     warnings: Annotated[dict[int, str], Advisory] = {}
 
 
@@ -129,16 +130,17 @@ def _warnings(
     reports: list[Report],
     choices: list[Choice],
 ) -> dict[int, str]:
-    """Compare the profiles of each instance with the release that is served to it."""
+    """Name each instance's profiles that select nothing, and the variables that it misses."""
 
     @cache
     def unused_in(canary: str | None) -> UnusedProfiles:
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
         return UnusedProfiles(permissions, current.app, revision)
 
-    return {
-        at: text
-        for at, (report, choice) in enumerate(zip(reports, choices, strict=True))
-        if choice.number and report.profiles
-        if (text := unused_in(choice.canary_revision).warning(report.profiles))
-    }
+    def warning(report: Report, choice: Choice) -> str:
+        unused = ""
+        if choice.number and report.profiles:
+            unused = unused_in(choice.canary_revision).warning(report.profiles)
+        return f"{unused} {missed_warning(permissions, reader, current.app, report)}".strip()
+
+    return {at: text for at, text in enumerate(map(warning, reports, choices)) if text}

@@ -12,7 +12,7 @@ from registry.acl.permissions import Permissions
 from registry.errors import closest_name, did_you_mean
 from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.store.revisions import Revision
-from registry.features.appconfig.store.rights import prefix_of
+from registry.features.appconfig.store.rights import would_read_profile
 
 #: Servers compare names on the event loop. These bound the profiles in one warning, the searches
 #: for a similar name, the names that a search compares, and the length of a name.
@@ -43,11 +43,7 @@ class UnusedProfiles:
         return {DEFAULT, *self._revision.profiles, *variants}
 
     def _may_see(self, profile: str) -> bool:
-        # Unlike `may_read`, this does not count as a use or a denial of the permission.
-        prefix = prefix_of(self._app, profile)
-        permissions = self._permissions
-        is_allowed = permissions.would_allow("key", prefix, "read")
-        return is_allowed and not permissions.hides_some("key", prefix)
+        return would_read_profile(self._permissions, self._app, profile)
 
     def _sentence(self, profile: str) -> str:
         name = profile[:_CHARACTERS_MAX]

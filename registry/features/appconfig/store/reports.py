@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
+from registry.api_objects.variables import NAME_CHARACTERS_MAX, NAMES_MAX
 from registry.enums import OpenEnum
 from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import SERVICES, fold
@@ -21,6 +23,8 @@ from registry.state.topics import Topic
 from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service
+from registry.values.fields.bounds import Bound
+from registry.values.fields.levels import Since
 
 ReportState = OpenEnum[Literal["", "fetched", "applied", "rejected"]]
 
@@ -56,12 +60,36 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     since_ms: int = 0  # when the instance got `release`
 
 
+_Names = Annotated[
+    tuple[Annotated[str, Bound(max_length=NAME_CHARACTERS_MAX)], ...], Bound(max_length=NAMES_MAX)
+]
+
+
+class MissedVariables(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The names of the environment variables that an instance's program does not get."""
+
+    unfilled: _Names = ()  # wanted, but no value fills them
+    changes_left_out: _Names = ()  # changed, but not wanted
+
+
+NONE_MISSED: Final = MissedVariables()
+
+
 class Reporter(msgspec.Struct, frozen=True):
     applications: tuple[str, ...] = ()
+    #: By application. A `Report` is stored as an array, so a further field would change all rows.
+    missed: Annotated[dict[str, MissedVariables] | UnsetType, Since(4)] = UNSET
+
+    def missed_of(self, app: str) -> MissedVariables:
+        return (self.missed or {}).get(app, NONE_MISSED)
 
 
 REPORTS: Final = Table("config-reports", Report)
 REPORTERS: Final = Table("config-reporters", Reporter)
+
+
+def reporter_at(reader: Reader, node: str, instance: str) -> Reporter:
+    return REPORTERS.get(reader, fold(node), fold(instance)) or Reporter()
 
 
 def reports_topic(app: str) -> Topic:

@@ -49,6 +49,13 @@ def may_read(permissions: Permissions, prefix: bytes) -> bool:
     return permissions.allows("key", prefix, "read") and not permissions.hides_some("key", prefix)
 
 
+def would_read_profile(permissions: Permissions, app: str, profile: str) -> bool:
+    """Unlike `may_read`, this does not count as a use or a denial of the permission."""
+    prefix = prefix_of(app, profile)
+    is_allowed = permissions.would_allow("key", prefix, "read")
+    return is_allowed and not permissions.hides_some("key", prefix)
+
+
 def may_read_folder(permissions: Permissions, app: str) -> bool:
     return may_read(permissions, folder_of(app))
 

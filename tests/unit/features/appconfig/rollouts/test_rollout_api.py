@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import io
 import itertools
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, redirect_stdout
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
 from registry.features.appconfig.rollouts import leader
-from support.access.guarded import Guarded
+from support.access.guarded import ROOT, Guarded
 from support.agents.programs import BAD, GOOD, LASTING, Program, fleet_of
+from support.inputs import release_api
 from support.timing.waiting import until
 
 FILES = {
@@ -244,3 +247,21 @@ async def test_an_instance_that_has_never_passed_does_not_count(agent: Guarded) 
         await agent.until("health/state/critical", lambda it: it[0]["Output"])
         ended = await fleet.result(await fleet.apply(NEW, GOOD))
         assert (ended["State"], ended["Taken"], len(ended["Gaps"])) == ("promoted", 1, 1)
+
+
+@pytest.mark.parametrize("status", ["passing", "critical"])
+async def test_only_a_healthy_instance_promises_a_rollback(agent: Guarded, status: str) -> None:
+    await release_api.apply(agent, FILES)
+    service = {"Name": "web", "Check": {"TTL": "1h", "Status": status}}
+    await agent.ok("PUT agent/service/register", body=service)
+    await agent.until("health/checks/web")
+    await release_api.apply(agent, NEW, Rollout=LASTING)
+    with redirect_stdout(io.StringIO()) as said:
+        async with asyncio.TaskGroup() as group:
+            waiting = group.create_task(agent.run_command(ROOT, "release wait", "2"))
+            try:
+                await until(lambda: "Watching" in said.getvalue())
+            finally:  # this ends the watch, and so the command
+                await release_api.apply(agent, FILES, Now=True)
+    assert waiting.result() == 5
+    assert ("a failure still rolls it back" in said.getvalue()) == (status == "passing")

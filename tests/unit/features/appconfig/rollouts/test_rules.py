@@ -542,3 +542,34 @@ def test_a_restart_is_known_by_the_id_of_its_check(name: str, is_restart: bool) 
         site.replica.apply(Register(node="i0", address="10.0.0.1", checks=(check,)))
     (trial,) = trials_of(site.reader, "web")
     assert bool(instance_object(trial).problem) != is_restart
+
+
+@pytest.mark.parametrize(
+    ("kinds", "is_weak"), [(["tcp"], True), (["http"], False), (["tcp", "http"], False)]
+)
+def test_the_result_says_if_only_the_port_was_checked(kinds: list[str], is_weak: bool) -> None:
+    site = WebFleet(1)
+    for check_id, kind in zip(("alive", "other"), kinds, strict=False):
+        check = Check(check_id=check_id, name="it", service_id="i0", status=PASSING, type=kind)
+        site.replica.apply(Register(node="i0", address="10.0.0.1", checks=(check,)))
+    site.release()
+    assert site.run(1000) is State.PROMOTED
+    text = site.rollout.why.text("web")
+    assert ("only the port was checked" in text, "-health" in text) == (is_weak, is_weak)
+    assert ("stayed healthy" in text) != is_weak
+
+
+@pytest.mark.parametrize("exits", [True, False])
+@pytest.mark.parametrize(("count", "state"), [(1, State.UNTRIED), (5, State.PROMOTED)])
+def test_the_result_counts_critical_instances_that_leave(
+    count: int, state: State, exits: bool
+) -> None:
+    site = WebFleet(count)
+    site.set("i0", CRITICAL)
+    site.release()
+    while not site.rollout.is_open:
+        assert site.run(10) is State.RUNNING
+    if exits:
+        site.remove("i0")
+    assert site.run(1000) is state
+    assert ("left after getting the release" in site.rollout.why.text("web")) == exits

@@ -70,3 +70,21 @@ async def test_render_logs_it_once(
     words = ("-cache=off", f"-profile={profile}", *outputs, "web")
     assert await agent.run_command(ROOT, "appconfig render", *words) == 0
     assert capsys.readouterr().err.count(SUGGESTION) == count
+
+
+async def test_the_status_names_the_variables_that_a_program_misses(agent: Guarded) -> None:
+    async def shown(token: str = ROOT, **names: list[str]) -> str:
+        report = {"Instance": "web", "Release": 1, "Profiles": ["prod"]}
+        await agent.ok("PUT appconfig/web/running", body=report | names)
+        (instance,) = (await agent.ok("GET release/status/web", token))["Instances"]
+        return str(instance.get("Warning", ""))
+
+    await agent.register("n1", "web")
+    assert await shown(Unfilled=["DB__HOST", "X_*"]) == "No value fills DB__HOST, X_* of -env."
+    texts = ["PIN=hunter2", "a\nb", "A" * 129, "A", "B", "C"]
+    assert await shown(ChangesLeftOut=texts) == "Changed, but left out by -env: A, B."
+    for profile, is_shown in (("prod", True), ("test", False)):
+        key = f"config/web/default/:read config/web/profile/{profile}/:read"
+        token = await agent.token(key=key, service=":read", node=":read")
+        assert bool(await shown(token, Unfilled=["A"])) == is_shown
+    assert not await shown()
