@@ -464,6 +464,7 @@ class ReleaseDetails(msgspec.Struct, frozen=True, kw_only=True):
     #: After a `resume`, the rollback whose values new files still must not have, such as
     #: "a rollback by Ann"; otherwise "".
     guarded_by: str = ""
+    message: str = ""  # the reason that its author has given
 
 
 class TimelineEntry(msgspec.Struct, frozen=True, kw_only=True):

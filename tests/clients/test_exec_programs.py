@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -38,14 +40,17 @@ Start = Callable[..., subprocess.Popen[bytes]]
 
 
 @pytest.fixture
-def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    with agent_thread(config={"bind_addr": NODE_ADDRESS}) as agent:
+def agent(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Client]:
+    with agent_thread(config={"bind_addr": NODE_ADDRESS} | getattr(request, "param", {})) as agent:
         monkeypatch.chdir(tmp_path)
         monkeypatch.setenv("REGISTRY_HTTP_ADDR", agent.client.settings.address)
         monkeypatch.setenv("REGISTRY_CACHE_DIR", str(tmp_path / "cache"))
         Path("log").touch()
-        release(agent.client, "1")
-        yield agent.client
+        client = Client(agent.client.settings._replace(token="root"))
+        release(client, "1")
+        yield client
 
 
 @pytest.fixture
@@ -233,3 +238,59 @@ def test_only_checked_files_are_signalled_to_an_instance(
     wait_for_log("started 1", line)
     assert remark in said()
     assert said().count("without -check") == bool(remark)
+
+
+#: The token of "Keep secrets" in config-server.md.
+INSTANCE_RULES = """
+key_prefix "config/web/default/"      { policy = "read", secrets = "read" }
+key_prefix "config/web/profile/prod/" { policy = "read", secrets = "read" }
+service "web"                         { policy = "write" }
+node_prefix ""                        { policy = "read" }
+"""
+ACL = {
+    "enabled": True,
+    "default_policy": "deny",
+    "tokens": {"initial_management": "root", "agent": "root"},
+}
+
+
+@pytest.mark.parametrize("agent", [{"acl": ACL}], indirect=True, ids=["acl"])
+def test_the_manuals_token_restarts_without_a_warning(
+    agent: Client, start: Start, caplog: pytest.LogCaptureFixture
+) -> None:
+    agent.put("/v1/acl/policy", json_body={"Name": "web", "Rules": INSTANCE_RULES})
+    token = agent.put("/v1/acl/token", json_body={"Policies": [{"Name": "web"}]}).json()
+    neighbour = {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}}  # hidden from the token
+    agent.put("/v1/agent/service/register", json_body=neighbour)
+    (port,) = free_ports(1)
+    words = "-profile=prod", "-register", f"-port={port}", "-health-interval=1s", "-drain=0"
+    caplog.clear()
+    with socket.create_server((NODE_ADDRESS, port)):
+        variables = os.environ | {"REGISTRY_HTTP_TOKEN": token["SecretID"]}
+        process = start(*words, "--", "sh", "-c", NOTES, env=variables)
+        wait_for_instance(agent, Release=1, Health="passing")
+        release(agent, "2", now=False)
+        assert wait_for_result(agent, 2) == "promoted"
+        process.terminate()
+        process.wait(60)
+        wait_until(lambda: not agent.get("/v1/catalog/service/web").json(), said, seconds=60)
+    assert "only the port was checked" in agent.get("/v1/release/rollout/web").json()["Reason"]
+    warnings = [it.getMessage() for it in caplog.records if it.levelno >= logging.WARNING]
+    assert not [each for each in warnings if re.search("(?i)denied|ACL|check", each)]
+    assert not re.search("(?i)denied|ACL|warning|cannot", said())
+
+
+def test_a_failed_restart_shows_the_output_of_the_check(agent: Client, start: Start) -> None:
+    (port,) = free_ports(1)
+    script = f'[ "$A" = 1 ] && exec {sys.executable} -m http.server -b {NODE_ADDRESS} {port}'
+    words = "-register", f"-port={port}", "-health-interval=1s", "-drain=0"
+    start(*words, "--", "sh", "-c", f"{script}; exec sleep 600")
+    wait_for_instance(agent, Release=1, Health="passing")
+    files = {"registry.yaml": MANIFEST, "web/default.yaml": "a: 2"}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Rollout": {"Grace": "1h"}})
+
+    def problems() -> str:
+        instances = agent.get("/v1/release/rollout/web").json()["Instances"]
+        return " ".join(each["Problem"] for each in instances)
+
+    wait_until(lambda: re.search("since its restart: .*refused", problems()), problems, seconds=60)

@@ -119,10 +119,10 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.commit and (entry.action == "applied" or not details.undoes):
         text += _commit_text(details)
     # The reason of a release that waits for approval tells only how it would be served.
-    is_plain = event == "waiting" or not entry.reason
-    if entry.action == "applied":  # its reason describes the rollback, not the release `number`
-        words, is_plain = f"{words} by {entry.author or 'an unknown author'}", True
-    text += f" {words}" if is_plain else f" {words}: {entry.reason}"
+    reason = "" if event == "waiting" else entry.reason
+    if entry.action == "applied":  # the entry's reason only says why the rollback has no steps
+        words, reason = f"{words} by {entry.author or 'an unknown author'}", details.message
+    text += f" {words}: {reason}" if reason else f" {words}"
     if details.source:
         text += f". It came from {details.source}"
     if names := [f"{name} (release {release})" for release, name in details.overrides]:

@@ -310,7 +310,7 @@ async def test_waiting_files_and_their_resume_are_told(chat: Chat, agent: Guarde
     await apply(11)
     await agent.ok(release_api.APPLY, body=release_api.resume())
     _, first, second, held, resumed = await chat.texts(5)
-    assert first.startswith(f"{EARLIER} 2 was rolled back")
+    assert re.match(f"{EARLIER} 2 was rolled back by [^.]+: too cheap[.] ", first)
     assert second.startswith(f"{EARLIER} 5 was rolled back")
     assert re.match("release 7 of web is not served: .* run `registry release resume web`", held)
     assert resumed.startswith("release 8 of web was resumed by")

@@ -72,7 +72,15 @@ from registry.redaction import redact_urls
 from registry.runtime.supervisor import supervise
 from registry.state.base import WriteOrigin
 from registry.state.topics import TopicHub, Waiter
-from registry.values.catalog import CRITICAL, PASSING, Adjustment, Check, fold, is_maintenance_id
+from registry.values.catalog import (
+    CRITICAL,
+    PASSING,
+    Adjustment,
+    Check,
+    fold,
+    is_maintenance_id,
+    is_restart_id,
+)
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import shortened
@@ -982,8 +990,9 @@ def _stored_files(records: _Records, ids: Iterable[str]) -> dict[str, None]:
 
 
 def _log_status(check: LocalCheck, status: str, output: str) -> None:
+    is_expected = status == PASSING or is_restart_id(check.check_id)
     logger.log(
-        logging.INFO if status == PASSING else logging.WARNING,
+        logging.INFO if is_expected else logging.WARNING,
         "Check is now %s: check=%s output=%s",
         status,
         check.check_id,

@@ -155,6 +155,7 @@ def _reload_signal(call: Invocation, instance: Instance) -> int:
 
 
 def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
+    call.warns_of_filter = False  # the agent hides only the checks of other services
     parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
     if call["cache"] != "off" and not target.prints:

@@ -164,7 +164,9 @@ class Restarts:
         before = self._grace_s
         with suppress(RegistryError):  # without the servers, the last known time will do
             path = key_path("/v1/release/rollout", self._instance.app)
-            rollout = self._instance.client.get(path, {"stale": True}, timeout=_TERMS_S).json()
+            rollout = self._instance.client.get(
+                path, {"stale": True, "brief": True}, timeout=_TERMS_S
+            ).json()
             if terms := rollout.get("Terms"):
                 self._grace_s = parse_duration(terms["Grace"]) / SECOND or before
         return self._grace_s != before

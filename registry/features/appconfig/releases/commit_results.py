@@ -41,7 +41,7 @@ from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
 from registry.state.level import state_level
 from registry.storage.store import Reader
-from registry.values.fields.levels import Since
+from registry.values.fields.levels import Advisory, Since
 
 
 class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_only=True):
@@ -305,6 +305,7 @@ class ReleaseOrigin(msgspec.Struct, frozen=True):
     source: Annotated[str, Since(3)] = ""  # a plugin and its message
     is_resumed: Annotated[bool, Since(4)] = False
     guarded_by: Annotated[str, Since(4)] = ""
+    message: Annotated[str, Advisory] = ""
 
 
 class GetReleaseOrigin(
@@ -354,6 +355,7 @@ class GetReleaseOrigin(
         return 0, ReleaseOrigin(
             source=source,
             is_resumed=is_resumed,
+            message=own.message if own else "",
             guarded_by=current_of(reader, self.app).guarded_by,
             overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",

@@ -164,6 +164,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
                 undoes=found.undoes,
                 source="" if found.source == level_3.RESUME else found.source,
                 is_resumed=found.is_resumed or found.source == level_3.RESUME,
+                message=found.message,
                 guarded_by=found.guarded_by,
                 overrides=found.overrides,
                 failing=tuple((each.node, each.id) for each in shown),

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
+from registry.api_objects.level_3 import write_in_either_form
 from registry.api_objects.rollouts import RolloutObject
 from registry.features.appconfig.files.content import validate_name
 from registry.features.appconfig.rollouts.commands import (
@@ -16,7 +18,7 @@ from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.store.rights import claim_prefix
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
-from registry.http.operations import UINT64, ErrorResponse, Parsed, argument
+from registry.http.operations import UINT64, ErrorResponse, Parsed, QueryFlag, argument
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.requests.targets import origin_of, write
@@ -38,6 +40,11 @@ _RELEASE: Final = Parsed(
     parse=parse_uint,
     invalid=NO_NUMBER,
 )
+_BRIEF: Final = QueryFlag(
+    "brief",
+    "Return only the state, the counts and the times of `Terms`. It needs read on "
+    "`config/APP/default/`, and no further right.",
+)
 _STEERING: Final = (APPLICATION, DATACENTER, REASON, INVALID, CONFLICT)
 
 
@@ -46,16 +53,18 @@ def subjects_of(claims: Iterable[str]) -> list[subjects.Subject]:
     return [each for it in claims for each in subjects.of_key(claim_prefix(it), is_prefix=True)]
 
 
-@routes.get("/v1/release/rollout/", APPLICATION, *READ, _RELEASE, UNKNOWN)
+@routes.get("/v1/release/rollout/", APPLICATION, *READ, _RELEASE, _BRIEF, UNKNOWN)
 async def rollout(request: ApiRequest) -> ReadResponse[RolloutObject]:
     """Return the rollout of a release for one application: its state, steps and instances.
 
     It needs the right to read, approve or roll back the application. `Instances` lists only the
     instances whose service and node the token may read.
     """
-    query = GetRollout(app=APPLICATION.of(request), number=_RELEASE.of(request) or 0)
+    query = GetRollout(
+        app=APPLICATION.of(request), number=_RELEASE.of(request) or 0, is_brief=_BRIEF.of(request)
+    )
     request.declare(subjects_of([query.app]))
-    meta = await ask(request, query)
+    meta = await write_in_either_form(partial(ask, request), query, is_brief=False)
     if isinstance(meta.value, Refused):
         raise to_error(meta.value, tuple(index_headers(meta)))
     return read_response(query, meta, meta.value)

@@ -47,13 +47,15 @@ def _touched(tx: Transaction) -> list[tuple[str, ...]]:
         for each in filter(None, (old, new)):
             if type(each) is Service:
                 keys.add((fold(each.node), fold(each.id)))
-            elif type(each) is Check and not (old and new and _effect(old) == _effect(new)):
+            elif type(each) is Check and not (old and new and _effect(tx, old) == _effect(tx, new)):
                 keys.add(tuple(map(fold, filter(None, (each.node, each.service_id)))))
     return sorted(keys)
 
 
-def _effect(check: Check) -> tuple[str, str]:
-    return check.status, check.service_id
+def _effect(reader: Reader, check: Check) -> tuple[str, str, str]:
+    """The restart check is critical before it first runs, so its later output counts too."""
+    has_output = is_restart_id(check.check_id) and state_level(reader) >= FIELDS_LEVEL
+    return check.status, check.service_id, check.output if has_output else ""
 
 
 def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Trial:
@@ -120,7 +122,8 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
         instance = replace(old.instance, is_new=True)
         new = replace(new, instance=instance, has_release=False, has_applied=False, asked_index=0)
     if (new.is_serving, new.has_left) == (old.is_serving, old.has_left):
-        return new
+        is_restarting = new.is_critical and old.instance.is_restart_problem
+        return _with_problem(tx, new, checks) if is_restarting else new
     has_fallen = old.is_serving and new.is_critical
     return replace(
         _with_problem(tx, new, checks),
@@ -153,13 +156,15 @@ def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
 
 def _with_problem(reader: Reader, trial: Trial, checks: list[Check] | None) -> Trial:
     """Record why an instance is unhealthy. A healthy instance keeps its last problem."""
+    has_fields = state_level(reader) >= FIELDS_LEVEL
     problem, is_restart = "it was deregistered", False
     if checks is not None:
         failing = (each for each in checks if each.status == CRITICAL)
         if own_health(checks) in SERVING or (check := next(failing, None)) is None:
             return trial
-        problem, is_restart = _failure_text(check), is_restart_id(check.check_id)
-    if state_level(reader) >= FIELDS_LEVEL:
+        is_restart = is_restart_id(check.check_id)
+        problem = _shortened(check.output if is_restart and has_fields else _failure_text(check))
+    if has_fields:
         trial = replace(trial, instance=replace(trial.instance, is_restart_problem=is_restart))
     return replace(trial, problem=problem)
 
@@ -167,7 +172,11 @@ def _with_problem(reader: Reader, trial: Trial, checks: list[Check] | None) -> T
 def _failure_text(check: Check) -> str:
     name = check.name or check.check_id
     title = name if name.endswith(" check") else f"check {name}"
-    text = f"{title} was {check.status}: {check.output}".rstrip(": \n")
+    return f"{title} was {check.status}: {check.output}"
+
+
+def _shortened(text: str) -> str:
+    text = text.rstrip(": \n")
     if len(text) <= _PROBLEM_MAX:
         return text
     start = text[: _PROBLEM_MAX - 1].rstrip(SPACES)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
 from msgspec.structs import replace
 
@@ -34,6 +34,7 @@ from registry.features.appconfig.store.rights import (
     may_list,
     may_read_folder,
     name_of,
+    prefix_of,
     validate_reader,
 )
 from registry.state.acl.declarations import unfiltered
@@ -42,6 +43,7 @@ from registry.state.base import Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
+from registry.values.fields.levels import Since
 from registry.values.text.times import time_text
 
 
@@ -146,13 +148,16 @@ class GetRollout(
 
     app: str
     number: int = 0  # the release; 0 for the application's unfinished or last release
+    is_brief: Annotated[bool, Since(4)] = False  # only what each instance may know
 
     uses_subject_index = True
     filtered_by = ("key", "node", "service")
     visible = unfiltered
 
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
-        if not may_list(permissions, self.app):
+        if self.is_brief:
+            permissions.validate("key", prefix_of(self.app), "read")
+        elif not may_list(permissions, self.app):
             validate_reader(permissions, folder_of(self.app))
 
     def run_as(
@@ -169,7 +174,12 @@ class GetRollout(
         if rollout is None:
             text = "the application has no such release: see the list of releases"
             return 0, Refused(text, "not-found")
-        return 0, progress_of(permissions, reader, carrier_of(reader, rollout))
+        rollout = carrier_of(reader, rollout)
+        if not self.is_brief:
+            return 0, progress_of(permissions, reader, rollout)
+        times = terms_object(replace(rollout.terms, steps=(), services=()))
+        brief = progress_of(Permissions(), reader, rollout)  # as for a token without any right
+        return 0, replace(brief, terms=times if rollout.steps else None)
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (rollout_topic(self.app),)

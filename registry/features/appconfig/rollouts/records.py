@@ -56,8 +56,8 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     has_checks: bool = False  # whether it has checks of its own
     is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
     is_new: bool = False  # whether it has registered since the rollout began
-    #: Whether `Trial.problem` comes from the restart check; None if that was not recorded. It is
-    #: stored here because `Trial` has no room for a field.
+    #: Whether `Trial.problem` is the output of the restart check; None if that was not recorded.
+    #: It is stored here because `Trial` has no room for a field.
     is_restart_problem: Annotated[bool | None, Since(4)] = None
 
     @property

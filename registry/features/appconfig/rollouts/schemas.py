@@ -47,7 +47,10 @@ def instance_object(trial: Trial) -> RolloutInstanceObject:
     state = "applied" if trial.has_applied else "fetched" if trial.has_release else ""
     problem = trial.problem
     if trial.has_only_restarted:
-        problem = "" if trial.is_serving else "it has not passed its check since its restart"
+        output = f": {problem}" if problem and instance.is_restart_problem else ""
+        problem = (
+            "" if trial.is_serving else f"it has not passed its check since its restart{output}"
+        )
     return RolloutInstanceObject.of(
         trial,
         node=instance.node,
