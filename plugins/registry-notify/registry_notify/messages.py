@@ -43,6 +43,11 @@ NEXT_STEPS = {
     "aborted": "`registry release status {app}` shows whether a change is left to revert",
     "applied": "`registry release status {app}` shows whether a change is left to revert",
 }
+#: Takes the place of those steps if the correction of a rolled-back value has failed.
+AFTER_RESUME = (
+    "If the change is in your files, correct it. Reverting only this change may bring back a value "
+    "that {rollback} took back, and such files wait again"
+)
 HELD: tuple[Event, str] = ("stopped", "is not served")
 
 
@@ -114,10 +119,10 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.commit and (entry.action == "applied" or not details.undoes):
         text += _commit_text(details)
     # The reason of a release that waits for approval tells only how it would be served.
-    is_plain = event == "waiting" or not entry.reason
-    if entry.action == "applied":  # its reason describes the rollback, not the release `number`
-        words, is_plain = f"{words} by {entry.author or 'an unknown author'}", True
-    text += f" {words}" if is_plain else f" {words}: {entry.reason}"
+    reason = "" if event == "waiting" else entry.reason
+    if entry.action == "applied":  # the entry's reason only says why the rollback has no steps
+        words, reason = f"{words} by {entry.author or 'an unknown author'}", details.message
+    text += f" {words}: {reason}" if reason else f" {words}"
     if details.source:
         text += f". It came from {details.source}"
     if names := [f"{name} (release {release})" for release, name in details.overrides]:
@@ -127,7 +132,9 @@ async def about_release(context: PluginContext, entry: TimelineEntry) -> Message
     if details.failing and entry.action in ("failed", "unconfirmed"):
         instances = [f"{instance} on {node}" for node, instance in details.failing]
         text += f". {_names_are(instances)} affected"
-    if not entry.is_held and entry.action in NEXT_STEPS:
+    if details.guarded_by and entry.action in ("failed", "unconfirmed"):
+        text += f". {AFTER_RESUME.format(rollback=details.guarded_by)}"
+    elif not entry.is_held and entry.action in NEXT_STEPS:
         text += f". {NEXT_STEPS[entry.action].format(app=app, number=number)}"
     return _of_release(_message(context, event, text), entry, number)
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.characters import SPACES
 from registry.features.appconfig.rollouts.fleet import own_health
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
@@ -26,7 +27,7 @@ from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import checks_of_instance, fold, get_service, node_level_checks
 from registry.state.level import state_level
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, Check, Service
+from registry.values.catalog import CRITICAL, Check, Service, is_restart_id
 
 _PROBLEM_MAX: Final = 500
 
@@ -46,13 +47,15 @@ def _touched(tx: Transaction) -> list[tuple[str, ...]]:
         for each in filter(None, (old, new)):
             if type(each) is Service:
                 keys.add((fold(each.node), fold(each.id)))
-            elif type(each) is Check and not (old and new and _effect(old) == _effect(new)):
+            elif type(each) is Check and not (old and new and _effect(tx, old) == _effect(tx, new)):
                 keys.add(tuple(map(fold, filter(None, (each.node, each.service_id)))))
     return sorted(keys)
 
 
-def _effect(check: Check) -> tuple[str, str]:
-    return check.status, check.service_id
+def _effect(reader: Reader, check: Check) -> tuple[str, str, str]:
+    """The restart check is critical before it first runs, so its later output counts too."""
+    has_output = is_restart_id(check.check_id) and state_level(reader) >= FIELDS_LEVEL
+    return check.status, check.service_id, check.output if has_output else ""
 
 
 def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Trial:
@@ -60,16 +63,16 @@ def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -
     checks = _checks_of(tx, instance)
     health = GONE if checks is None else own_health(checks)
     trial = Trial(
-        instance=instance,
+        instance=replace(instance, is_restart_problem=None),
         number=number,
         step=step,
         taken_index=tx.index,
         changed_index=tx.index,
         health=health,
-        problem=_problem(checks),
         is_starting=health not in SERVING,
         has_served=health in SERVING,
     )
+    trial = _with_problem(tx, trial, checks)
     report = REPORTS.get(tx, instance.app, *instance.place)
     return _with_report(trial, report, is_new_error=False) if report else trial
 
@@ -119,15 +122,15 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
         instance = replace(old.instance, is_new=True)
         new = replace(new, instance=instance, has_release=False, has_applied=False, asked_index=0)
     if (new.is_serving, new.has_left) == (old.is_serving, old.has_left):
-        return new
+        is_restarting = new.is_critical and old.instance.is_restart_problem
+        return _with_problem(tx, new, checks) if is_restarting else new
     has_fallen = old.is_serving and new.is_critical
     return replace(
-        new,
+        _with_problem(tx, new, checks),
         changed_index=tx.index,
         is_starting=not new.is_serving and not has_fallen,
         has_served=old.has_served or new.is_serving,
         failures=old.failures + has_fallen,
-        problem=_problem(checks) or old.problem,
         baked_index=0 if old.asked_index or checks is None else old.baked_index,
     )
 
@@ -151,17 +154,29 @@ def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
     return [*checks_of_instance(reader, service), *node_level_checks(reader, service.node)]
 
 
-def _problem(checks: list[Check] | None) -> str:
-    """Return why an instance is unhealthy, or "" if it is healthy."""
-    if checks is None:
-        return "it was deregistered"
-    failing = (each for each in checks if each.status == CRITICAL)
-    check = None if own_health(checks) in SERVING else next(failing, None)
-    if check is None:
-        return ""
+def _with_problem(reader: Reader, trial: Trial, checks: list[Check] | None) -> Trial:
+    """Record why an instance is unhealthy. A healthy instance keeps its last problem."""
+    has_fields = state_level(reader) >= FIELDS_LEVEL
+    problem, is_restart = "it was deregistered", False
+    if checks is not None:
+        failing = (each for each in checks if each.status == CRITICAL)
+        if own_health(checks) in SERVING or (check := next(failing, None)) is None:
+            return trial
+        is_restart = is_restart_id(check.check_id)
+        problem = _shortened(check.output if is_restart and has_fields else _failure_text(check))
+    if has_fields:
+        trial = replace(trial, instance=replace(trial.instance, is_restart_problem=is_restart))
+    return replace(trial, problem=problem)
+
+
+def _failure_text(check: Check) -> str:
     name = check.name or check.check_id
     title = name if name.endswith(" check") else f"check {name}"
-    text = f"{title} was {check.status}: {check.output}".rstrip(": \n")
+    return f"{title} was {check.status}: {check.output}"
+
+
+def _shortened(text: str) -> str:
+    text = text.rstrip(": \n")
     if len(text) <= _PROBLEM_MAX:
         return text
     start = text[: _PROBLEM_MAX - 1].rstrip(SPACES)
