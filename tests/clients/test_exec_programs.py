@@ -363,7 +363,7 @@ def test_a_failed_restart_shows_the_output_of_the_check(agent: Client, start: St
     words = "-register", f"-port={port}", "-health-interval=1s", "-drain=0"
     start(*words, "--", "sh", "-c", f"{script}; exec sleep 600")
     wait_for_instance(agent, Release=1, Health="passing")
-    files = {"registry.yaml": MANIFEST, "web/default.yaml": "a: 2"}
+    files = {"web/default.yaml": "a: 2"}
     agent.put("/v1/release/apply", json_body={"Files": files, "Rollout": {"Grace": "1h"}})
 
     def problems() -> str:
