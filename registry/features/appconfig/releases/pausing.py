@@ -51,6 +51,9 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     setback = await attempt.read(_setback, attempt, draft)
     if attempt.proposal.resumed or not (paused_by or guarded_by or setback):
         return None
+    # Serving these would end the guard, while the branch may still have a rolled-back value.
+    if guarded_by and attempt.draft.is_by_hand and files != draft.old.content:
+        return _pause_obstacle(attempt, draft, await remaining_in(attempt, draft, files))
     if not await _differ(attempt, draft, files, draft.old.content):
         return None
     if paused_by or guarded_by:

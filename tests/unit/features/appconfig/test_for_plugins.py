@@ -17,7 +17,7 @@ from registry.hooks import PluginContext, hookimpl
 from registry.plugin_api import Api, BranchHead, Configurations, ReleaseFiles, Rule
 from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, guarded_agent
-from support.inputs.release_api import APPLY, apply, follow, rollback
+from support.inputs.release_api import APPLY, apply, follow, resume, rollback, stops
 from support.leaks.cluster import new_key, write_keys
 from support.timing.waiting import until
 from support.upgrades.open_upgrade import founded_at
@@ -248,6 +248,33 @@ async def test_only_a_revert_in_the_followed_branch_ends_a_pause(tmp_path: Path)
         await apply(agent, {"web/default.yaml": "a: 1"})
         await push(b"a: 1")
         assert await push(b"a: 2") == []
+
+
+@pytest.mark.parametrize("by_hand", ["a: 4", "a: 1 # as served"])
+async def test_files_by_hand_do_not_let_the_branch_bring_a_rolled_back_value(
+    tmp_path: Path, by_hand: str
+) -> None:
+    async with api_of(tmp_path, Rule("key", "write", prefix="")) as (agent, api):
+
+        async def push(text: bytes) -> list[str]:
+            wanted = ReleaseFiles(repository="default", files={"web/default.yaml": text})
+            result = await api.releases.apply(wanted)
+            head = BranchHead(repository="default", commit=text.hex() * 5, result=result)
+            await api.releases.record_head(head, followed=["default"])
+            return [each.kind for each in result.stopped]
+
+        await push(b"a: 2")
+        await agent.ok(APPLY, body=rollback())
+        await follow(agent, "web")
+        await push(b"a: 3")
+        await agent.ok(APPLY, body=resume())
+        files = {"web/default.yaml": by_hand}
+        answer = await apply(agent, files, Now=True)
+        assert await push(b"a: 2") == ["withdrawn"]
+        assert "committed them to the followed branch" in answer["Stopped"][0]["Reason"]
+        assert await push(b"a: 5") == []
+        await agent.ok("PUT release/promote/web")
+        assert not stops(await apply(agent, files, Now=True))
 
 
 async def test_a_field_tells_that_files_wait_for_a_harmed_instance(tmp_path: Path) -> None:
