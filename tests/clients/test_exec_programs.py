@@ -257,6 +257,17 @@ def test_a_process_that_ignores_the_stop_signal_gets_sigterm(
     assert Path("log").read_text().split() == ["started", name]
 
 
+def test_sigint_stops_a_program_behind_a_script_in_good_order(start: Start) -> None:
+    Path("parent.py").write_text(PARENT)
+    process = start("-grace=60s", "--", "sh", "-c", f"{sys.executable} parent.py; true")
+    wait_for_log("started")
+    process.send_signal(signal.SIGINT)
+    wait_for_log("started", "stopping")
+    Path("finish").touch()
+    process.wait(60)
+    wait_for_log("started", "stopping", "task 0")
+
+
 ACTIVATED = """
 import os, socket, sys
 assert (os.environ["LISTEN_PID"], os.environ["LISTEN_FDS"]) == (str(os.getpid()), "1")

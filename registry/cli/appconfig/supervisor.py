@@ -219,20 +219,17 @@ class Supervisor:
     def _take_signal(self, number: int, program: Program) -> None:
         was_ending = self._is_ending
         self._is_ending = was_ending or number in self._ending
-        if number not in (signal.SIGTERM, self._stop_signal):
-            self._pass_on(number, program)
+        if number not in self._ending:
+            self._passed_at[number] = time.monotonic()
+            if not _is_from_terminal(number):
+                program.send_signal(number)
+        elif number == signal.SIGINT and _is_from_terminal(number):  # the program has it too
+            self._is_stopping = True
+            self._kill_at = self._kill_at or time.monotonic() + self._grace_s
         elif was_ending:  # a second signal ends the wait for the callers
             self._send_stop_signal(program)
         elif not self._is_stopping:
             self._stop(program)
-
-    def _pass_on(self, number: int, program: Program) -> None:
-        self._passed_at[number] = time.monotonic()
-        if not _is_from_terminal(number):
-            program.send_signal(number)
-        if number == signal.SIGINT and self._kill_at is None:
-            self._is_stopping = True
-            self._kill_at = time.monotonic() + self._grace_s
 
     def _stop(self, program: Program) -> None:
         self._is_stopping = True

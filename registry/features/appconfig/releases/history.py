@@ -108,7 +108,8 @@ def rollback_target(
         # Refuse: an operator who was paged for that failure would undo a good release.
         raise InvalidInput(
             f"release {last.number} has already been rolled back, and {app} is on release "
-            f"{current.number}. To undo that release too, use -to={found.number}"
+            f"{current.number}. To undo every change since release {found.number} except for "
+            f"secrets, use -to={found.number}"
         )
     elif _changed_only_secrets(reader, current):
         # Refuse: a user who wants to undo a wrong secret would roll back the files instead.
