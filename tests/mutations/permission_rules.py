@@ -2,11 +2,11 @@
 
 from mutations.rule import Rule, Seed
 from registry.agent.acl.resolver import TokenResolver
-from registry.agent.acl.revalidation import Revalidation
 from registry.agent.outbound.dialer import Dialer
 from registry.agent.result_cache import ResultCache
 from registry.agent.views.restart_age import RestartAge
 from registry.http.cache.responses import ResponseCache
+from registry.server.acl.revalidation import Revalidation
 from registry.server.views.subscriptions import _Subscription
 from registry.state.catalog.credentials import may_be_esm
 from registry.state.recent_queries import _readable
@@ -32,7 +32,7 @@ PERMISSION_RULES = {
     "unused-token-revoked": Rule(
         "an agent keeps a grant that the servers call outdated",
         [(Revalidation._check, "latest.get(each) == held[each]", "False")],
-        "agent/acl/test_revalidation.py::test_only_outdated_grants_are_dropped",
+        "server/acl/test_revalidation.py::test_only_outdated_grants_are_dropped",
     ),
     "hidden-removal": Rule(
         "a stream names a hidden service when that ends",

@@ -18,7 +18,6 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from registry.agent.acl.resolver import CACHED_MAX, TokenResolver
-from registry.agent.acl.revalidation import Revalidation
 from registry.agent.client_backend import ClientBackend
 from registry.agent.local.state import LocalState
 from registry.agent.views.remote import RemoteView, RemoteViews
@@ -31,6 +30,7 @@ from registry.errors import CatalogCold, NoLeader, RegistryError, WaitedTooLong
 from registry.runtime.background import in_background
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
+from registry.server.acl.revalidation import Revalidation
 from registry.server.views.messages import Updates
 from registry.server.views.rows import Version
 from registry.state.acl.grants import PROOFS_MAX, Grant

@@ -10,23 +10,37 @@ answer, `down_policy` decides:
     async-cache     the same, and an old answer is also used while it is being renewed
 
 A server with replicated tokens needs no down policy: a token that it lacks is unknown.
+
+The primary reports which cached answers are outdated (`revalidation`). The server asks about these
+tokens again, and no down policy uses an outdated answer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
-from collections.abc import Awaitable, Callable
-from typing import Final
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
 
 from registry.characters import is_printable
 from registry.errors import Overloaded, RegistryError, Unavailable
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import shielded
+from registry.server.acl.revalidation import Revalidation, TokenStore
 from registry.server.acl.settings import AclSettings
-from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, grant_of
+from registry.state.acl.grants import (
+    PERMISSIONS_TOPIC,
+    PROOFS_MAX,
+    Grant,
+    ResolveToken,
+    grant_of,
+    token_digest,
+)
 from registry.state.acl.tables import token_with_secret
+from registry.state.base import ReadOptions
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 from registry.values.acl import ANONYMOUS_SECRET
@@ -36,12 +50,25 @@ logger = logging.getLogger("registry.server.acl")
 
 #: Most answers of the primary that are cached. Unknown tokens are not cached, so that guessing
 #: cannot push out valid ones.
-CACHED_MAX: Final = 8192
+CACHED_MAX: Final = PROOFS_MAX
 #: Tokens that may wait for the primary at once. Requests with further tokens are refused.
 ASKED_MAX: Final = 256
 #: The primary counts as down if an answer takes longer than this. An election there usually ends
 #: within this time.
 TIMEOUT_S: Final = 5.0
+
+#: The `fresh_until_s` of an answer that the primary has reported as outdated.
+_OUTDATED: Final = -math.inf
+
+
+class _Answer(NamedTuple):
+    grant: Grant
+    digest: bytes  # the `token_digest` of the secret
+    fresh_until_s: float
+
+    @property
+    def is_outdated(self) -> bool:
+        return self.fresh_until_s == _OUTDATED
 
 
 class PrimaryGrants:
@@ -54,15 +81,17 @@ class PrimaryGrants:
         self,
         settings: AclSettings,
         machine: StateMachine,
-        ask: Callable[[str], Awaitable[Grant | None]],
+        primary: TokenStore,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._settings = settings
         self._reader = machine.reader
-        self._ask = ask
+        self._primary = primary
         self._now_s = now_s
-        #: Secret -> the primary's answer, and the time until which it is fresh.
-        self._cache = BoundedDict[str, tuple[Grant, float]](CACHED_MAX)
+        #: Secret -> the primary's answer.
+        self._cache = BoundedDict[str, _Answer](CACHED_MAX)
+        self._revalidation = Revalidation(primary, self._held_grants, self._mark_outdated)
+        self._has_outdated = asyncio.Event()
         #: Token secrets known to be in the local state. This saves two reads in each request.
         self._stored: set[str] = set()
         self._asked: dict[str, asyncio.Future[RegistryError | None]] = {}
@@ -74,7 +103,33 @@ class PrimaryGrants:
         machine.topics.listen(self._note_changes)
 
     async def run(self) -> None:
-        await supervise(self._look_up_tokens, self._lookups_failed)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(supervise(self._look_up_tokens, self._lookups_failed))
+            group.create_task(supervise(self._revalidation.run))
+            group.create_task(supervise(self._renew_outdated))
+
+    def _held_grants(self) -> dict[bytes, Grant]:
+        return {each.digest: each.grant for each in self._cache.values() if not each.is_outdated}
+
+    def _mark_outdated(self, digests: set[bytes]) -> None:
+        # The answers stay until their lookup ends. Otherwise a running request would not find a
+        # token whose policy has only changed.
+        for secret, answer in list(self._cache.items()):
+            if answer.digest in digests:
+                self._cache[secret] = answer._replace(fresh_until_s=_OUTDATED)
+        self._has_outdated.set()
+
+    async def _renew_outdated(self) -> None:
+        """Fetch the new rules now, in case the primary is down at the token's next request."""
+        while True:
+            await self._has_outdated.wait()
+            self._has_outdated.clear()
+            for secret in list(filter(self._is_outdated, self._cache)):
+                with suppress(RegistryError):  # the token's next request asks again
+                    await self.refresh(secret)
+
+    def _is_outdated(self, secret: str) -> bool:
+        return secret in self._cache and self._cache[secret].is_outdated
 
     def _lookups_failed(self, error: Exception) -> None:
         """Apply the down policy to all lookups until the task starts again."""
@@ -107,15 +162,17 @@ class PrimaryGrants:
         if self.is_stored(secret):
             return grant_of(self._reader, secret)
         if secret in self._cache:
-            return self._cache[secret][0]
+            return self._cache[secret].grant
         if self._failure is None or not is_printable(secret) or self.is_stored(ANONYMOUS_SECRET):
             return None
         return Grant("", down_policy="allow" if self._settings.down_policy == "allow" else "deny")
 
     async def refresh(self, secret: str, *, waits: bool = True) -> None:
         """Ask the primary about a token that is not stored, unless the last answer is fresh."""
-        cached = self._cache.get(secret)
-        if (cached is not None and self._now_s() < cached[1]) or not is_printable(secret):
+        cached = None if self._is_outdated(secret) else self._cache.get(secret)
+        if (cached is not None and self._now_s() < cached.fresh_until_s) or not is_printable(
+            secret
+        ):
             return
         if self._task_error is not None:
             self._failed(secret, self._task_error)
@@ -141,7 +198,8 @@ class PrimaryGrants:
         refusal = None
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                self._keep(secret, await self._ask(secret))
+                found = await self._primary.read(ResolveToken(secret=secret), ReadOptions(), "")
+            self._keep(secret, found.value)
         except (RegistryError, TimeoutError) as error:
             # Clients can cause an overload on purpose, so an overload must not trigger the down
             # policy.
@@ -155,12 +213,14 @@ class PrimaryGrants:
 
     def _keep(self, secret: str, grant: Grant | None) -> None:
         self._failure = None
-        self._cache.pop(secret, None)
+        before = self._cache.pop(secret, None)
         # A local token of the primary is not valid here.
         if grant is None or grant.local or self.is_stored(secret):
             return
         ttl_s = self._settings.ttl_with_roles_s if grant.has_roles else self._settings.ttl_s
-        self._cache[secret] = grant, self._now_s() + ttl_s
+        self._cache[secret] = _Answer(grant, token_digest(secret), self._now_s() + ttl_s)
+        if before is None or before.is_outdated or before.grant != grant:
+            self._revalidation.has_new_grants.set()
 
     def _failed(self, secret: str, error: Exception) -> None:
         policy = self._settings.down_policy
@@ -171,7 +231,7 @@ class PrimaryGrants:
                 error,
             )
         self._failure = error
-        if policy in ("allow", "deny"):
+        if policy in ("allow", "deny") or self._is_outdated(secret):
             self._cache.pop(secret, None)
 
     def _note_changes(self, topics: frozenset[Topic]) -> None:

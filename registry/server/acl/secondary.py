@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
+import msgspec
+
 from registry.calls.datacenters import RelayCall
 from registry.errors import Overloaded, Rejected
 from registry.server.acl.primary_grants import PrimaryGrants
@@ -17,7 +19,7 @@ from registry.server.acl.replication import AclReplication
 from registry.server.acl.settings import AclSettings
 from registry.server.datacenters import RemoteBackend
 from registry.server.long_reads import answer_on_snapshot
-from registry.state.acl.grants import Grant, ResolveToken
+from registry.state.acl.grants import Grant
 from registry.state.acl.tables import AclCommand
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteCommand
 from registry.state.machine import StateMachine
@@ -29,6 +31,18 @@ _RECHECK_S_MIN: Final = 1.0
 #: Most calls to the primary in flight. It stops a loop if two datacenters each take the other for
 #: the primary.
 _RELAYED_MAX: Final = 1024
+
+
+class _TrustedPrimary(msgspec.Struct, frozen=True):
+    """Reads in the primary datacenter. A rebuilt primary is treated like an unreachable primary."""
+
+    backend: RemoteBackend
+    identity: PrimaryIdentity
+
+    async def read(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
+        answer = await self.backend.read(query, options, token)
+        await self.identity.validate()
+        return answer
 
 
 class SecondaryAcl:
@@ -62,7 +76,9 @@ class SecondaryAcl:
             propose,
             settings.data_dir,
         )
-        self.grants = PrimaryGrants(settings, machine, self._ask_primary)
+        self.grants = PrimaryGrants(
+            settings, machine, _TrustedPrimary(self._reserved, self._identity)
+        )
         self.replication = AclReplication(
             settings.primary,
             lambda query, options: self._reserved.read(query, options, replication_token()),
@@ -112,11 +128,6 @@ class SecondaryAcl:
             return await self._send(call)
         finally:
             self._relayed -= 1
-
-    async def _ask_primary(self, secret: str) -> Grant | None:
-        answer = await self._reserved.read(ResolveToken(secret=secret), ReadOptions())
-        await self._identity.validate()  # a rebuilt primary is treated like an unreachable primary
-        return answer.value
 
     async def _read_unchecked(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         snapshot = self._machine.snapshot()

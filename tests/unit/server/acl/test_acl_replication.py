@@ -90,15 +90,19 @@ class Pair:
         assert await self.replication.copy(self.one.ask(VERSIONS))
         assert self.two.ask(VERSIONS) == self.one.ask(VERSIONS)
 
+    async def read(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+        """Answer as the primary does, also a blocking read, or raise `failure`."""
+        with self.one.machine.topics.waiting((PERMISSIONS_TOPIC,)) as changed:
+            if options.min_index >= self.one.index_of(query):
+                await changed.event.wait()
+        if self.failure:
+            raise self.failure
+        return await self.one.read(query, options)
+
     @asynccontextmanager
     async def lookups(self, **settings: Any) -> AsyncIterator[PrimaryGrants]:
-        async def ask(secret: str) -> Grant | None:
-            if self.failure:
-                raise self.failure
-            return grant_of(self.one.machine.reader, secret)
-
         chosen = AclSettings(primary="dc1", **settings)
-        grants = PrimaryGrants(chosen, self.two.machine, ask, lambda: self.now_s)
+        grants = PrimaryGrants(chosen, self.two.machine, self, lambda: self.now_s)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(grants.run())
             yield grants
@@ -210,6 +214,26 @@ async def test_down_policies(policy: str, known: bool, unknown: bool) -> None:
         for default in ("allow", "deny"):
             assert reads(await found(grants, secret), default) is known
             assert reads(await found(grants, "other"), default) is unknown
+
+
+@pytest.mark.parametrize("policy", ["extend-cache", "async-cache"])
+async def test_an_outage_of_the_primary_does_not_undo_a_revocation(
+    policy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.server.acl.revalidation.PAUSE_S", 0)
+    pair = Pair()
+    tokens = kept, reduced, deleted = [pair.one.token(policies=MANAGEMENT_LINKS) for _ in range(3)]
+    async with pair.lookups(down_policy=policy) as grants:
+        for token in tokens:
+            assert reads(await found(grants, token.secret_id))
+        pair.one.apply(UpdateToken(token=replace(reduced, policies=())))
+        pair.one.apply(DeleteToken(accessor=deleted.accessor_id))
+        await until(lambda: grants.find(deleted.secret_id) is None)
+        pair.failure = NoPath()
+        pair.now_s += 3600
+        after = [await found(grants, token.secret_id) for token in tokens]
+    assert list(map(reads, after)) == [True, False, False]
+    assert [each and each.accessor for each in after] == [kept.accessor_id, reduced.accessor_id, ""]
 
 
 async def test_neither_a_cached_response_nor_the_down_policy_revives_a_replicated_token() -> None:

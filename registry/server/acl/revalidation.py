@@ -1,8 +1,9 @@
-"""Drops a client agent's cached grants (the permissions of tokens) when they become outdated.
+"""Drops cached grants (the permissions of tokens) when they become outdated.
 
-In an outage the agent falls back on cached grants. If it checked a grant only when a request uses
-it, an outage would bring back the permissions of a revoked token. So one blocking read watches all
-cached grants. It wakes when one of their tokens, a policy or a role changes.
+In an outage, a client agent or a server outside the primary datacenter falls back on cached grants.
+If it checked a grant only when a request uses it, an outage would bring back the permissions of a
+revoked token. So one blocking read watches all cached grants. It wakes when one of their tokens, a
+policy or a role changes.
 """
 
 from __future__ import annotations
@@ -10,17 +11,24 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol, TypeVar
 
-from registry.agent.protocols import Backend
 from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.acl.grants import Grant, OutdatedGrants, proof_of
-from registry.state.base import ReadOptions
+from registry.state.base import Query, ReadOptions, ReadResult
+
+T = TypeVar("T")
 
 #: Shortest time between two reads.
 PAUSE_S = 1.0
 _WAIT_S: Final = 300
+
+
+class TokenStore(Protocol):
+    """The servers that hold the tokens."""
+
+    async def read(self, query: Query[T], options: ReadOptions, token: str, /) -> ReadResult[T]: ...
 
 
 class Revalidation:
@@ -31,7 +39,7 @@ class Revalidation:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: TokenStore,
         held: Callable[[], dict[bytes, Grant]],
         drop: Callable[[set[bytes]], None],
     ) -> None:

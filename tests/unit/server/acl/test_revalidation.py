@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
-from registry.agent.acl.revalidation import Revalidation
+from registry.server.acl.revalidation import Revalidation
 from registry.state.acl.grants import Grant
 from registry.state.base import ReadResult
 from support.agents.local_agent import running
