@@ -139,7 +139,20 @@ class AclReplication:
         roles = tuple(each for each in found.roles if content_hash(each) in listed)
         tokens = tuple(each for each in found.tokens if content_hash(each) in listed)
         await self._write(StoreReplicas(replicas=Replicas(found.policies, roles, tokens)))
-        return len(found.policies) + len(roles) + len(tokens) == len(ids)
+        skipped = await self._count_short_lived(ids, found) if kind == "token" else 0
+        return len(found.policies) + len(roles) + len(tokens) + skipped == len(ids)
+
+    async def _count_short_lived(self, ids: tuple[str, ...], found: Replicas) -> int:
+        """Count the listed tokens that the primary has deleted before they were ever copied.
+
+        They need no further round. If they did, a steady flow of logins and logouts would keep
+        each round from reaching the deletion of roles and policies.
+        """
+        gone = tuple(set(ids).difference(each.accessor_id for each in found.tokens))
+        if not gone:
+            return 0
+        here = await self._read_here(GetReplicas(kind="token", ids=gone), ReadOptions())
+        return len(gone) - len(here.value.tokens)
 
     async def _drop(self, kind: ReplicaKind, deleted: _Hashes) -> None:
         for ids in _batches(kind, deleted):

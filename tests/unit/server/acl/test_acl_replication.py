@@ -138,6 +138,32 @@ async def test_a_token_is_never_without_its_denying_policy() -> None:
     assert pair.two.ask(GetPolicy(link=AclLink(name="name"))).id == new[0].id
 
 
+async def test_short_lived_tokens_do_not_delay_the_deletion_of_a_policy() -> None:
+    pair = Pair()
+    (link,) = pair.one.denying("name")
+    await pair.copy()
+    pair.one.apply(DeletePolicy(id=link.id))
+    brief = pair.one.token()
+    listing = pair.one.ask(VERSIONS)
+    pair.one.apply(DeleteToken(accessor=brief.accessor_id))
+    assert await pair.replication.copy(listing)
+    assert pair.two.ask(GetPolicy(link=link)) is None
+
+
+async def test_a_copied_token_keeps_its_denying_policy_until_it_is_deleted() -> None:
+    pair = Pair()
+    old = pair.one.denying("old")
+    token = pair.one.token(policies=old)
+    await pair.copy()
+    pair.denied.append(token)
+    pair.one.apply(UpdateToken(token=replace(token, policies=pair.one.denying("new"))))
+    pair.one.apply(DeletePolicy(id=old[0].id))
+    listing = pair.one.ask(VERSIONS)
+    pair.one.apply(DeleteToken(accessor=token.accessor_id))
+    assert not await pair.replication.copy(listing)
+    await pair.copy()
+
+
 async def test_replication_follows_a_restore_and_leaves_local_tokens() -> None:
     pair = Pair()
     backup = pair.one.dump()
