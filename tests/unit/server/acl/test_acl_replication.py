@@ -262,6 +262,23 @@ async def test_an_outage_of_the_primary_does_not_undo_a_revocation(
     assert [each and each.accessor for each in after] == [kept.accessor_id, reduced.accessor_id, ""]
 
 
+async def test_an_outdated_answer_is_not_extended_if_its_renewal_fails() -> None:
+    class FailsAfterTheReport(Pair):
+        async def read(self, query: Query, options: ReadOptions, token: str) -> ReadResult:
+            answer = await super().read(query, options, token)
+            if answer.value == [0]:  # the first cached token is outdated
+                self.failure = NoPath()
+            return answer
+
+    pair = FailsAfterTheReport()
+    token = pair.one.token(policies=MANAGEMENT_LINKS)
+    async with pair.lookups() as grants:
+        assert reads(await found(grants, token.secret_id))
+        pair.one.apply(DeleteToken(accessor=token.accessor_id))
+        await until(lambda: pair.failure)
+        assert not reads(await found(grants, token.secret_id))
+
+
 async def test_neither_a_cached_response_nor_the_down_policy_revives_a_replicated_token() -> None:
     pair = Pair()
     token = pair.one.token()
