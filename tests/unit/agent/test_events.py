@@ -1,15 +1,18 @@
 """User events of one agent."""
 
 import asyncio
+import uuid
 
 import pytest
 
 from registry.agent.gossip.events import (
     EVENTS_KEPT,
+    PREFIX,
     AgentEvent,
     GossipEvents,
     LocalEvents,
     concerns,
+    encode_event,
     validate_event,
 )
 from registry.errors import Rejected, TooLarge
@@ -55,6 +58,15 @@ async def test_a_fired_event_is_listed_when_fire_returns() -> None:
     assert [kept.id for kept in events.list()] == [fired.id]
     await events.fire(event("other"))  # returns although this node does not store the event
     assert [kept.id for kept in events.list()] == [fired.id]
+
+
+@pytest.mark.parametrize(("authorized", "stored"), [("deploy", 1), ("harmless", 0)])
+def test_a_payload_cannot_name_another_event(authorized: str, stored: int) -> None:
+    """A server checks the token for the outer name, and does not read the payload."""
+    events = GossipEvents(lambda name, payload: None, lambda event: True)
+    payload = encode_event(AgentEvent(id=str(uuid.uuid4()), name="deploy"))
+    events.receive_gossip(PREFIX + authorized, payload)
+    assert len(events.list()) == stored
 
 
 @pytest.mark.parametrize(

@@ -466,6 +466,7 @@ def test_a_restart_continues_where_the_last_run_ended() -> None:
     assert [statistics[f"{name}_time"] for name in ("member", "event", "query")] == [5, 7, 9]
     assert alpha.hear(encode(UserEventMessage(6, "heard before"))) == []
     assert len(alpha.hear(encode(UserEventMessage(7, "new")))) == 1
+    assert alpha.hear(query()) == []  # an old key query must not be executed again
 
 
 def test_the_snapshot_records_facts_for_the_next_run() -> None:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from registry.acl.permissions import Permissions
+from registry.acl.rules import AclRule
+from registry.errors import PermissionDenied
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.coordinates import (
     GetCoordinates,
@@ -86,3 +89,10 @@ def test_coordinates_are_deleted_with_their_node(replica: Replica) -> None:
     assert replica.ask(GetCoordinates(node="a")) == []
     assert topics & seen
     assert replica.index_of(ListCoordinates()) == replica.index
+
+
+def test_an_update_needs_write_on_each_of_its_nodes(replica: Replica) -> None:
+    permissions = Permissions((AclRule("node", "a", False, "write"),))
+    update(a=at(1.0)).authorize(permissions, replica.machine.reader)
+    with pytest.raises(PermissionDenied):
+        update(a=at(1.0), b=at(1.0)).authorize(permissions, replica.machine.reader)
