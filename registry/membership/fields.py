@@ -18,6 +18,7 @@ Source: gossip.md, section 3.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Collection, Sequence
 from functools import cache
 from typing import Annotated, Any, Generic, TypeAlias, TypeVar
@@ -29,6 +30,14 @@ from registry.errors import RemoteProtocolError
 
 #: The size limit of any message. Push/pull messages are the largest kind.
 MESSAGE_BYTES_MAX = 10 << 20
+
+#: The size limit of one value, such as a message or a node. Serf's largest event has 9 KiB.
+#: Members store these values and pass them on, so this limit bounds their tables and queues too.
+VALUE_BYTES_MAX = 10 << 10
+
+#: The most lists and maps in one value. An empty list takes one byte on the wire, and 64 in memory.
+#: Serf's state has the most: a map for each of up to 131,072 recent events.
+_CONTAINERS_MAX = 150_000
 
 #: The decoder copies its input, so it is fed this many bytes at a time.
 _PIECE_BYTES = 64 << 10
@@ -47,24 +56,20 @@ class Incomplete(RemoteProtocolError):
 
 
 class ValueReader:
-    """Reads one value after another from data that may still be arriving. Raw values are bytes.
+    """Finds the ends of values in data that may still be arriving, without building the values.
 
-    Unlike repeated `unpack_prefix` it does not copy the remaining data for each value, and does not
-    start again when a value was incomplete.
+    It does not start again when a value was incomplete.
     """
 
     def __init__(self, data: bytes | memoryview = b"", bytes_max: int = MESSAGE_BYTES_MAX) -> None:
         bound = min(bytes_max, MESSAGE_BYTES_MAX)
         self._unpacker = msgpack.Unpacker(
-            raw=True,
-            strict_map_key=False,
             read_size=min(bound + 1, 4096),  # the initial size of the buffer
             max_buffer_size=bound + 1,
             max_str_len=bound,
             max_bin_len=bound,
             max_array_len=bound,
             max_map_len=bound,
-            max_ext_len=0,
         )
         # The initial data that `_read` has not yet fed to the unpacker.
         self._rest = memoryview(data)[: bound + 1]
@@ -83,14 +88,11 @@ class ValueReader:
         except msgpack.BufferFull as error:
             raise RemoteProtocolError("the message is too long") from error
 
-    def next(self) -> Any:
-        """Return the next value. Raises `Incomplete`, or `RemoteProtocolError` if it is invalid."""
-        return self._read(self._unpacker.unpack)
-
     def ends(self, count: int) -> list[int]:
-        """Skip `count` values, and return the position after each. Raises like `next`.
+        """Skip `count` values, and return the position after each.
 
-        After `Incomplete`, feed more data and repeat the call. It resumes where it stopped.
+        Raises `RemoteProtocolError` if a value is invalid. After `Incomplete`, feed more data and
+        repeat the call. It resumes where it stopped.
         """
         ends = self._ends
         skip = self._unpacker.skip
@@ -121,13 +123,49 @@ class ValueReader:
             raise RemoteProtocolError(f"not readable as msgpack: {error}") from error
 
 
-def unpack_prefix(data: bytes) -> tuple[Any, int]:
+def unpack_prefix(
+    data: bytes, bytes_max: int = VALUE_BYTES_MAX, raw_bytes_max: int = VALUE_BYTES_MAX
+) -> tuple[Any, int]:
     """Return the first value in `data` and its length in bytes. Raw values are bytes.
 
-    Raises `RemoteProtocolError` if the value is incomplete or invalid.
+    Raises `RemoteProtocolError` if the value is incomplete, invalid or longer than `bytes_max`, or
+    if it contains a raw value longer than `raw_bytes_max`.
     """
-    values = ValueReader(data, len(data))
-    return values.next(), values.position
+    # Find the end first. The decoder allocates a list as soon as it reads the list's length, so
+    # nested lists without their items would cost thousands of times their size.
+    view = memoryview(data)[:bytes_max]
+    (end,) = ValueReader(view, len(view)).ends(1)
+    return unpack_complete(view[:end], bytes_max, raw_bytes_max), end
+
+
+def unpack_complete(
+    data: bytes | memoryview, bytes_max: int = VALUE_BYTES_MAX, raw_bytes_max: int = VALUE_BYTES_MAX
+) -> Any:
+    """Like `unpack_prefix`, for exactly one value whose end a `ValueReader` has found."""
+    if len(data) > bytes_max:
+        raise RemoteProtocolError(f"a value of {len(data)} bytes")
+    containers = itertools.count(1)
+
+    def counted(container: object) -> object:
+        if next(containers) > _CONTAINERS_MAX:
+            raise ValueError("too many lists and maps")
+        return container
+
+    hook = counted if len(data) > _CONTAINERS_MAX else None
+    try:
+        return msgpack.unpackb(
+            data,
+            raw=True,
+            strict_map_key=False,
+            max_str_len=raw_bytes_max,
+            max_bin_len=raw_bytes_max,
+            max_ext_len=0,
+            ext_hook=lambda code, _: counted(msgpack.ExtType(code, b"")),
+            list_hook=hook,
+            object_hook=hook,
+        )
+    except (msgpack.UnpackException, ValueError, TypeError) as error:
+        raise RemoteProtocolError(f"not readable as msgpack: {error}") from error
 
 
 class WireType(msgspec.Struct, frozen=True):

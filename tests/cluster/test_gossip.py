@@ -28,6 +28,7 @@ from registry.errors import (
 from registry.membership.agent_tags import AgentTags
 from registry.membership.fields import pack
 from registry.membership.merge_rules import LanRules
+from registry.membership.pool_core import PoolCore
 from registry.membership.serf.filters import NodeFilter
 from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import (
@@ -38,7 +39,10 @@ from registry.membership.serf.values import (
     UserEvent,
 )
 from registry.membership.settings import PoolSettings
+from registry.membership.shell import pool as shell_pool
+from registry.membership.shell.live_core import now_ms
 from registry.membership.shell.pool import GossipPool
+from registry.membership.shell.sockets import PacketInbox
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import PLAIN_REFUSED, GossipEnvelope
 from registry.membership.swim.stream_reading import read_stream
@@ -172,6 +176,20 @@ async def test_two_members_join_and_leave() -> None:
         await alpha.until(lambda: MemberEventKind.LEAVE in alpha.kinds("beta"))
         assert alpha.kinds("beta") == [MemberEventKind.JOIN, MemberEventKind.LEAVE]
         await beta.task  # a leave ends `run`
+
+
+async def test_other_tasks_run_between_slow_packets(monkeypatch: pytest.MonkeyPatch) -> None:
+    handled: list[bytes] = []
+    monkeypatch.setattr(PoolCore, "receive_packet", lambda _, data, *rest: handled.append(data))
+    began_ms = now_ms()
+    monkeypatch.setattr(shell_pool, "now_ms", lambda: began_ms + 20 * len(handled))
+    inbox = PacketInbox(lambda: None)
+    monkeypatch.setattr(shell_pool, "PacketInbox", lambda wake: inbox)
+    for _ in range(100):
+        inbox.datagram_received(b"takes 20 ms", ("127.0.0.1", 1))
+    async with member("alpha"):
+        await asyncio.sleep(0)  # the pool's first step
+        assert len(handled) == 1
 
 
 async def test_a_single_member_leaves_quickly() -> None:

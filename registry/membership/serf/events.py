@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from registry.errors import TooLarge
+from registry.errors import RemoteProtocolError, TooLarge
 from registry.membership.serf.clocks import SeenMessages
 from registry.membership.serf.config import USER_EVENT_BYTES_CEILING
 from registry.membership.serf.context import SerfContext
@@ -56,6 +56,11 @@ class EventHandling:
                 self._accept(slot.l_time, event, coalesce=False)
 
     def _accept(self, l_time: int, event: BufferedEvent, *, coalesce: bool) -> bool:
+        # Every push/pull carries the recent events, and fails if it is too long.
+        size_bytes = len(event.name.encode()) + len(event.payload or b"")
+        if size_bytes > self._context.config.user_event_bytes_max:
+            self._context.refuse(RemoteProtocolError(f"a user event of {size_bytes} bytes"))
+            return False
         if not self.seen.admit(l_time, event):
             return False
         if snapshot := self._context.snapshot:

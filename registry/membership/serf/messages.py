@@ -15,8 +15,10 @@ import msgspec
 
 from registry.errors import RemoteProtocolError
 from registry.membership.fields import (
+    MESSAGE_BYTES_MAX,
     UINT8,
     UINT16,
+    VALUE_BYTES_MAX,
     Int64,
     MapCodec,
     Uint8,
@@ -215,7 +217,10 @@ def decode(data: bytes) -> SerfMessage:
     """Decode a Serf message. Raises `RemoteProtocolError` if it is invalid."""
     if not data or data[0] >= len(_KINDS):
         raise RemoteProtocolError(f"no such type of message: {data[:1].hex() or 'empty'}")
-    value, used = unpack_prefix(data[1:])
+    bytes_max = MESSAGE_BYTES_MAX if _KINDS[data[0]] is State else VALUE_BYTES_MAX
+    if len(data) > bytes_max:  # bytes after the map count too, because they are gossiped on
+        raise RemoteProtocolError(f"a message of {len(data)} bytes")
+    value, used = unpack_prefix(data[1:], bytes_max)
     if _KINDS[data[0]] is ConflictResponse:
         entries = read_map(value)
         return ConflictResponse(_MEMBER.read(entries), read_bytes("Addr", entries.get(b"Addr")))

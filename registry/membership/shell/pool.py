@@ -51,8 +51,9 @@ from registry.values.coordinates import Coordinate
 from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
 
-#: How many packets the loop handles before it lets other tasks run.
-_PACKETS_PER_STEP = 256
+#: How long the loop handles packets before it lets other tasks run. A count would not do, because
+#: a hostile packet costs a hundred times as much as an ordinary one.
+_STEP_MS = 10
 
 #: The error about a lost address is repeated this often.
 _ADDRESS_ERROR_INTERVAL_MS = 60_000
@@ -156,10 +157,13 @@ class GossipPool:
         while not self._live.left.is_set() and self._name_lost is None:
             wake.clear()
             now = now_ms()
-            for data, source in self._inbox.take(_PACKETS_PER_STEP):
+            while taken := self._inbox.take(1):
+                data, source = taken[0]
                 metrics.count("memberlist.udp.received", len(data))
                 if self.settings.allows(source[0]):
                     core.receive_packet(data, source, now)
+                if now_ms() - now >= _STEP_MS:
+                    break
             core.advance(now)
             for output in core.take_output():
                 self._perform(output)

@@ -34,6 +34,10 @@ _PACKET_DECODED_BYTES_MAX = 64 << 10
 #: The limit on the bytes produced while unpacking one packet, summed over all nested layers.
 _PACKET_WORK_BYTES_MAX = _NESTING_MAX * _PACKET_DECODED_BYTES_MAX
 
+#: What each part of a compound message costs of that limit, besides its length. A tiny message
+#: takes time too, and a compressed packet could hold 30,000. Real packets have at most 255.
+_PART_COST_BYTES = 256
+
 #: The largest accepted compression ratio. Normal data shrinks to a quarter, a list of identical
 #: nodes to a thirtieth; anything beyond this is an attack.
 _RATIO_MAX = 100
@@ -180,7 +184,7 @@ def _unwrap(data: bytes, depth: int, budget: _ByteBudget) -> Iterator[bytes]:
         return
     for part in _parts(data):
         # Charge the parts too: with nested messages, the same bytes are processed repeatedly.
-        budget.spend(len(part))
+        budget.spend(len(part) + _PART_COST_BYTES)
         yield from _unwrap(part, depth - 1, budget)
 
 
@@ -200,7 +204,8 @@ def _parts(data: bytes) -> Iterator[bytes]:
 
 
 def _decompress(data: bytes, bytes_max: int) -> bytes:
-    compressed = from_map(_Compressed, unpack_prefix(data[1:])[0])
+    value, _ = unpack_prefix(data[1:], STREAM_BYTES_MAX, raw_bytes_max=STREAM_BYTES_MAX)
+    compressed = from_map(_Compressed, value)
     if compressed.algo != 0:
         raise RemoteProtocolError("unknown compression")
     packed = compressed.buf

@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Any, TypeAlias
 
 from registry.errors import RemoteProtocolError
-from registry.membership.fields import Incomplete, ValueReader
+from registry.membership.fields import Incomplete, ValueReader, unpack_complete
 from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.wire import (
     STREAM_BYTES_MAX,
@@ -82,12 +82,12 @@ def _measure(data: bytearray, values: ValueReader, bytes_max: int) -> Iterator[i
         return
     if message_type not in _PLAIN_TYPES:
         raise RemoteProtocolError(f"message type {message_type} in a stream")
-    first = yield from _when_complete(values.next)
+    (end,) = yield from _when_complete(lambda: values.ends(1))
     tail_bytes = 0
     if message_type == MessageType.USER:
-        tail_bytes = user_length(first)
+        tail_bytes = user_length(unpack_complete(bytes(data[1 : 1 + end])))
     elif message_type == MessageType.PUSH_PULL:
-        header = push_pull_header(first)
+        header = push_pull_header(unpack_complete(bytes(data[1 : 1 + end])))
         tail_bytes = header.user_state_len
         yield from _when_complete(lambda: values.ends(header.nodes))
     length = 1 + values.position + tail_bytes

@@ -29,6 +29,7 @@ from registry.membership.fields import (
     read_bytes,
     read_text,
     to_map,
+    unpack_complete,
     unpack_prefix,
 )
 
@@ -340,16 +341,14 @@ def _decode_user_stream(data: bytes) -> UserMessage:
 
 def _decode_push_pull(data: bytes, known: KnownNode) -> PushPull:
     values = ValueReader(memoryview(data)[1:])
-    header = push_pull_header(values.next())
+    tail = 1 + values.ends(1)[0]
+    header = push_pull_header(unpack_complete(data[1:tail]))
     nodes = []
-    unknown = ValueReader()
-    tail = 1 + values.position
     for end in values.ends(header.nodes):
         raw = data[tail : 1 + end]
         tail = 1 + end
         if (node := known(raw)) is None:
-            unknown.feed(raw)
-            node = from_map(SwimNode, unknown.next())
+            node = from_map(SwimNode, unpack_complete(raw))
         nodes.append(node)
     if len(data) - tail < header.user_state_len:
         raise RemoteProtocolError("the tail of a push/pull is cut off")
