@@ -124,12 +124,20 @@ AnyFrame = (
 ANSWERS = (RpcResponse, RpcFailure)
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[AnyFrame] = msgspec.msgpack.Decoder(AnyFrame)
 
 
 class Side(enum.Enum):
     DIALLER = "dialler"
     ACCEPTOR = "acceptor"
+
+
+#: An acceptor decodes no answers: the fields of a failure can hold millions of values.
+_DECODERS: dict[Side, msgspec.msgpack.Decoder[AnyFrame]] = {
+    Side.DIALLER: msgspec.msgpack.Decoder(AnyFrame),
+    Side.ACCEPTOR: msgspec.msgpack.Decoder(
+        Hello | Goodbye | RpcRequest | Cancel | RpcNotice | RpcPing | Pong
+    ),
+}
 
 
 class StreamPhase(enum.Enum):
@@ -172,6 +180,7 @@ class Stream:
     def __init__(self, side: Side, hello: Hello, limits: ConnectionLimits | None = None) -> None:
         self._side = side
         self._allowed = _ALLOWED[side]
+        self._decoder = _DECODERS[side]
         self._hello = hello
         self._limits = limits or ConnectionLimits()
         sizes = (self._limits.request_bytes_max, self._limits.frame_bytes_max)
@@ -339,7 +348,7 @@ class Stream:
     def _decode(self, start: int, end: int) -> AnyFrame:
         try:
             with memoryview(self._received) as view:
-                return _decoder.decode(view[start:end])
+                return self._decoder.decode(view[start:end])
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise RemoteProtocolError(f"invalid frame: {error}") from error
 

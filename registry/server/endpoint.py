@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sized
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import msgpack  # type: ignore[import-untyped]
 import msgspec
@@ -49,7 +49,8 @@ _SMALL_BYTES = 4096
 async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
     """Check a large message before it is decoded: raise `TooLarge` if it has too many values.
 
-    Large messages queue up for this check, so that they do not starve other requests.
+    Large messages queue up for this check, so that they do not starve other requests. Forwarded
+    calls are checked too, because without TLS any caller can claim to be a server.
 
     If the size limit for KV values was raised, only a message with `may_write` gets the higher
     limit.
@@ -68,6 +69,9 @@ async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
 
     most = limits.CALL_VALUES.maximum
     try:
+        # Check first that the message is complete: `unpackb` allocates each list at its declared
+        # length, so three bytes could claim half a MiB.
+        msgspec.msgpack.decode(message, type=msgspec.Raw)
         msgpack.unpackb(
             message,
             raw=True,
@@ -75,11 +79,19 @@ async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
             object_pairs_hook=count,
             max_array_len=most,
             max_map_len=most,
+            strict_map_key=False,
+            ext_hook=_refuse_extension,
+            max_ext_len=0,  # refuses timestamps, which bypass `ext_hook`
         )
-    except ValueError as error:
-        if "exceeds max" in str(error):
+    except (ValueError, msgspec.DecodeError, RecursionError) as error:
+        if "exceeds max_array" in str(error) or "exceeds max_map" in str(error):
             raise limits.CALL_VALUES.error() from None
         raise RemoteProtocolError("the call is not valid MessagePack") from error
+
+
+def _refuse_extension(code: int, data: bytes) -> NoReturn:
+    """No call has MessagePack's extension types, and they are slow to decode."""
+    raise ValueError("an extension type")
 
 
 class _OpenDump:
@@ -163,8 +175,7 @@ class ServerCalls:
         call = decode(body, WriteCall)
         if call.hop:
             caller.validate_server()
-        else:
-            await _validate_content(call.command, may_write=True)
+        await _validate_content(call.command, may_write=True)
         try:
             command = decode_command(call.command)
         except Corrupt as error:
@@ -172,15 +183,14 @@ class ServerCalls:
             # log.
             raise RemoteProtocolError(str(error)) from error
         self._admit(command, "")
-        carry_out = self._writes.here.write if call.hop else self._writes.write
+        carry_out = self._writes.write_here if call.hop else self._writes.write
         return encode_result(await carry_out(command, token))
 
     async def read(self, caller: Caller, body: bytes, token: str = "") -> bytes:
         call = decode(body, ReadCall)
         if call.hop:
             caller.validate_server()
-        else:
-            await _validate_content(call.query)
+        await _validate_content(call.query)
         try:
             query = decode_query(call.query)
         except Corrupt as error:
@@ -219,6 +229,7 @@ class ServerCalls:
         return encode(await self._subscriptions.next(caller))
 
     async def open_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
+        await _validate_content(body)
         call = DumpCall.from_body(body)
         if call.hop:
             caller.validate_server()

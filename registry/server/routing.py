@@ -76,6 +76,11 @@ class WriteRouter(msgspec.Struct, frozen=True):
         await self._hold_while_frozen(before)
         return await self._on_leader(command, token)
 
+    def write_here(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
+        """Like `write`, for a command that was forwarded already. Raises `NotLeader`."""
+        validate_command(command)
+        return self.here.write(command, token)
+
     def _on_leader(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
         answer = partial(self.here.write, command, token)
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)

@@ -6,7 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from registry.calls.state import CommandCall, QueryCall
+from registry.calls.base import encode
+from registry.calls.state import WRITE, CommandCall, QueryCall, WriteCall
 from registry.calls.syncs import BlockedRecordsCall
 from registry.errors import Rejected, RemoteProtocolError
 from registry.features.appconfig.serving.instances import WatchInstances
@@ -80,3 +81,11 @@ async def test_a_list_of_silent_agents_reads_only_their_instances() -> None:
         found = await syncs.blocked_records(call)
     assert [(each.node, each.service) for each in found] == [("N7", "Web")]
     assert work.calls < 500
+
+
+async def test_a_call_gets_no_memory_for_lists_that_it_only_announces(agent: Guarded) -> None:
+    body = encode(WriteCall(0, b"\xdc\xff\xff" * 2000))
+    async with agent.rpc() as server:
+        with work_meter() as meter, meter.measure() as work, pytest.raises(RemoteProtocolError):
+            await server.call(WRITE, body)
+    assert work.peak_bytes < 4 << 20

@@ -186,6 +186,11 @@ BROKEN_ACCEPTOR = [
         id="does not wait for the answer",
     ),
     pytest.param(
+        lambda: PREFACE + raw(RpcFailure(1, Fault((), ""))),
+        "invalid frame",
+        id="a failure, whose fields are not even decoded",
+    ),
+    pytest.param(
         lambda: PREFACE + struct.pack(">I", 5000), "5000 bytes is over", id="a long Hello"
     ),
 ]

@@ -10,10 +10,12 @@ from typing import Any
 import msgspec
 import pytest
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from registry.calls.base import Call
+from registry.calls.base import LeaderCall
+from registry.calls.dumps import DumpCall
 from registry.calls.state import READ, WRITE, CommandCall, QueryCall
-from registry.errors import RegistryError, TooLarge
+from registry.errors import RegistryError, RemoteProtocolError, TooLarge
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
@@ -25,7 +27,7 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.machine import SCHEMA
 from registry.values.catalog import Check
 from registry.values.sizes import limits
-from support.agents.servers import LocalServer, cluster_of
+from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 from support.inputs.extremes import drawn, extreme
 
 #: Blocking reads may wait as long as they request; this caller stops waiting earlier.
@@ -81,17 +83,22 @@ async def test_a_server_survives_all_calls(caplog: pytest.LogCaptureFixture) -> 
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
-async def test_the_limits_hold_for_the_calls_of_agents() -> None:
+@pytest.mark.parametrize("hop", [0, 1], ids=["direct", "claims to be forwarded"])
+async def test_the_limits_hold_for_the_calls_of_agents(hop: int) -> None:
     name = "n" * (limits.NAME.maximum + 1)
     waits = ReadOptions(min_index=1 << 40, wait_ms=1)
     checks = (Check(),) * (limits.LIST.maximum + 1)
     tags = ("t" * 1000,) * 100
-    refused: list[tuple[Call[Any], str]] = [
+    refused: list[tuple[LeaderCall[Any], str]] = [
         (CommandCall(command=KvSet(key=name.encode() * 16, value=b"")), "key"),
         (CommandCall(command=Register(node=name, address="a")), "name or id in node"),
         (CommandCall(command=Register(node="n", checks=checks)), "list or map in checks"),
         (CommandCall(command=Register(node="n", checks=checks * 40)), "content of a call"),
         (CommandCall(command=Register(node="n", checks=checks * 70)), "content of a call"),
+        (
+            QueryCall(query=ServiceHealth(name="a", tags=("",) * 70_000), options=waits),
+            "content of a call",
+        ),
         (QueryCall(query=ServiceHealth(name=name), options=waits), "name or id in name"),
         (QueryCall(query=ServiceHealth(name="a", tags=tags), options=waits), "blocking read"),
     ]
@@ -102,5 +109,30 @@ async def test_the_limits_hold_for_the_calls_of_agents() -> None:
         await asyncio.sleep(0)
         for call, subject in refused:
             with pytest.raises(TooLarge, match=f"^Too large: {subject};"):
-                await call.send(await pool.connect(server.address))
+                await replace(call, hop=hop).send(await pool.connect(server.address))
         running.cancel()
+
+
+def _unfinished_lists(item: bytes) -> bytes:
+    """Nested lists of `item`. No list ends, and so none is counted, before the last byte."""
+    return (b"\xdc\xff\xff" + item * 65_534) * 3 + b"\x00"
+
+
+@pytest.mark.cluster(servers=1)
+@pytest.mark.parametrize(
+    ("method", "body", "error"),
+    [
+        (WRITE, [0, _unfinished_lists(b"\xd4\x01\x00")], RemoteProtocolError),
+        (WRITE, [0, _unfinished_lists(b"\xd6\xff\0\0\0\0")], RemoteProtocolError),
+        (DumpCall.method, [0] * 70_000, TooLarge),
+    ],
+    ids=["extensions", "timestamps", "further fields"],
+)
+async def test_a_call_that_is_slow_to_decode_is_refused_early(
+    cluster: LocalCluster, method: str, body: list[Any], error: type[RegistryError]
+) -> None:
+    server = await cluster.leader()
+    async with client_of([server.address]) as client:
+        connection = await client.connect(server.address)
+        with pytest.raises(error):
+            await connection.call(method, _encode(body))
