@@ -27,6 +27,7 @@ from registry.calls.datacenters import DatacenterServers, RelayCall
 from registry.calls.state import CommandCall, QueryCall
 from registry.errors import (
     ConnectionLost,
+    NoLeader,
     NoPath,
     NotServing,
     OutcomeUnknown,
@@ -53,6 +54,10 @@ T = TypeVar("T")
 
 #: Added to the time limit of a relayed call, for the network in both directions.
 _WAY_S = 1.0
+
+#: The longest pause before a server that gossip lists as alive is dialled again. The pool's pause
+#: grows with an outage, and would keep a datacenter unreachable long after it is back.
+_ALIVE_PAUSE_S_MAX = 1.0
 
 
 class WanPool(Protocol):
@@ -146,6 +151,10 @@ class DatacenterClients:
         self.increment("rpc.cross-dc")
         path = self._path(call.datacenter)
         path.servers.update([server.rpc_address for server in servers])
+        for server in servers:
+            is_alive = server.status is MemberStatus.ALIVE
+            if is_alive and path.connections.retry_in(server.rpc_address) > _ALIVE_PAUSE_S_MAX:
+                path.connections.revive(server.rpc_address)
         limit_s = call.takes_s + self.hold_timeout_s + _WAY_S
         reasons = []
         for _ in servers:
@@ -158,6 +167,10 @@ class DatacenterClients:
                     return await FairTarget(connection, path.calls).call(call.relayed, call.content)
             except (Unreachable, NotServing) as error:
                 reasons.append(str(error))
+            except NoLeader:
+                # This server may be cut off from the others, so the next call uses another one.
+                path.servers.failed(address)
+                raise
             except (ConnectionLost, TimeoutError) as error:
                 reasons.append(str(error) or f"no answer from {address} in {limit_s:g} s")
                 if not call.repeatable:
@@ -208,8 +221,12 @@ def nearest_first(
     return sorted(found, key=lambda each: (away_s(each), each.name))
 
 
-class _RelayTarget(msgspec.Struct, frozen=True):
-    """A `CallTarget` that wraps each message in a `RelayCall` to another datacenter."""
+class _RelayTarget(msgspec.Struct):
+    """A `CallTarget` that wraps each message of one call in a `RelayCall` to another datacenter.
+
+    Only the first message may be repeated. Later messages fetch the next part of a long answer, so
+    repeating one would skip the part that was lost.
+    """
 
     datacenter: str
     relay: Callable[[RelayCall], Awaitable[bytes]]
@@ -218,9 +235,9 @@ class _RelayTarget(msgspec.Struct, frozen=True):
     need: Need
 
     async def call(self, method: str, body: bytes) -> bytes:
-        return await self.relay(
-            RelayCall(self.datacenter, method, body, self.repeatable, self.waits_ms, self.need)
-        )
+        call = RelayCall(self.datacenter, method, body, self.repeatable, self.waits_ms, self.need)
+        self.repeatable = False
+        return await self.relay(call)
 
 
 class RemoteBackend:

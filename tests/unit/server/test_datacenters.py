@@ -2,25 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from registry.calls.base import decode
 from registry.calls.cluster import FactsCall
 from registry.calls.datacenters import DatacenterServers, RelayCall
-from registry.calls.dumps import DumpCall
-from registry.calls.state import READ, WRITE
-from registry.errors import NoPath, OutcomeUnknown, ServerTooOld, Unavailable
-from registry.rpc.server import Caller
+from registry.calls.dumps import DUMP_NEXT, DumpCall
+from registry.calls.state import READ, READ_ON, WRITE, QueryCall, WriteCall
+from registry.errors import NoLeader, NoPath, OutcomeUnknown, ServerTooOld, Unavailable
+from registry.rpc.server import Caller, RpcHandler
 from registry.server.datacenters import DatacenterClients, nearest_first
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import NodeCoordinate
+from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.values.coordinates import Coordinate
 from registry.values.members import Member, MemberStatus
 from support.agents.local_agent import running
-from support.agents.servers import DATACENTER, LocalCluster, cluster_of
+from support.agents.servers import (
+    DATACENTER,
+    LocalCluster,
+    LocalServer,
+    client_of,
+    cluster_of,
+    steady_cluster_of,
+)
 from support.gossip.pool import server_member
 
 HERE = "dc0"
@@ -108,6 +121,82 @@ async def test_a_write_whose_answer_is_lost_is_not_repeated() -> None:
         assert asked == 1
         with pytest.raises(Unavailable, match=r"lost the connection|cannot reach"):
             await there.read(KvGet(key=b"a"), ReadOptions())
+
+
+@pytest.mark.parametrize("lost", [READ_ON, DUMP_NEXT])
+async def test_a_long_answer_fails_if_a_part_was_lost(
+    lost: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(KvList, "is_slow", True)  # a read that ends quickly has only one part
+    async with (
+        cluster_of(1) as remote,
+        cluster_of(1) as local,
+        ways(*all_of(remote)) as datacenters,
+        client_of(local.addresses) as client,
+    ):
+        keys = [b"%04d" % number for number in range(40)]
+        server = (await remote.leader()).server
+        await asyncio.gather(*(server.write(KvSet(key=key, value=bytes(40_000))) for key in keys))
+        port = (await local.leader()).network.rpc
+        to_lose = {lost}
+
+        async def relay_and_lose_one_answer(caller: Caller, body: bytes) -> bytes:
+            call = RelayCall.from_body(body)
+            answer = await datacenters.relay(call)
+            if call.relayed in to_lose:
+                to_lose.clear()
+                port.close_all()
+            return answer
+
+        port.handlers[RelayCall.method] = relay_and_lose_one_answer
+        there = client.path(DATACENTER)
+        listing = QueryCall(query=KvList(prefix=b""), options=ReadOptions())
+        with pytest.raises(OutcomeUnknown):
+            await (there.ask(listing, "") if lost == READ_ON else there.ask(DumpCall(), ""))
+        assert len((await there.ask(listing, "")).value) == len(keys)
+
+
+async def test_a_server_without_a_leader_is_not_asked_again() -> None:
+    async with steady_cluster_of(3) as cluster, ways(*all_of(cluster)) as datacenters:
+        await cluster.leader()
+        cut_off: list[LocalServer] = []
+
+        async def write(member: LocalServer, handler: RpcHandler, *request: Any) -> bytes:
+            cut_off[:] = cut_off or [member]
+            if member in cut_off and not decode(request[1], WriteCall).hop:
+                raise NoLeader
+            return await handler(*request)
+
+        for member in cluster.members:
+            handlers = member.network.rpc.handlers
+            handlers[WRITE] = partial(write, member, handlers[WRITE])
+        there = datacenters.path(DATACENTER)
+        assert there is not None
+        with pytest.raises(NoLeader):
+            await there.write(KvSet(key=b"a", value=b""))
+        assert await there.write(KvSet(key=b"a", value=b"")) is True
+
+
+@pytest.mark.parametrize("status", [MemberStatus.ALIVE, MemberStatus.FAILED])
+async def test_after_an_outage_only_a_failed_server_is_avoided_for_long(
+    status: MemberStatus, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.rpc.pool.BACKOFF_FIRST_S", 40.0)  # as after many failures
+    async with cluster_of(1) as cluster:
+        server = await cluster.leader()
+        async with ways(replace(all_of(cluster)[0], status=status)) as datacenters:
+            there = datacenters.path(DATACENTER)
+            assert there is not None
+            await cluster.kill(server)
+            with pytest.raises(Unavailable):
+                await there.ask(FactsCall())
+            cluster.restart(server)
+            await cluster.leader()
+            if status is MemberStatus.ALIVE:
+                assert await there.ask(FactsCall())
+            else:
+                with pytest.raises(Unavailable, match="next try in"):
+                    await there.ask(FactsCall())
 
 
 async def test_calls_to_unknown_datacenters_are_refused() -> None:
