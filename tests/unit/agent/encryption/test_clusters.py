@@ -14,7 +14,7 @@ import httpx
 import pytest
 
 from registry.agent.roles.base import AgentRole
-from registry.calls.base import Call, with_token
+from registry.calls.base import WITH_TOKEN, Call, TokenEnvelope, encode, with_token
 from registry.calls.cluster import AutopilotCall, FactsCall, PeersCall, RemoveCall
 from registry.calls.credentials import KeysCall
 from registry.calls.datacenters import RelayCall
@@ -205,7 +205,9 @@ async def test_gossip_keys_never_cross_in_plain_text(tmp_path: Path) -> None:
     listing = KeysCall(KeyOperation.LIST)
     async with agent_in_process(config=lenient) as server:
         async with connected(server, security_of({})) as connection:
-            for call in (listing, RelayCall("dc2", listing.method, listing.body(), True)):
+            envelope = encode(TokenEnvelope("token", listing.method, listing.body()))
+            relayed = RelayCall("dc2", listing.method, listing.body(), True)
+            for call in (listing, relayed, RelayCall("dc2", WITH_TOKEN, envelope, True)):
                 with pytest.raises(Rejected, match="gossip keys are"):
                     await call.send(connection)
         assert "in plain text" in (await server.http.get("/v1/operator/keyring")).text
