@@ -8,7 +8,7 @@ from registry.errors import PermissionDenied
 from registry.features.leases import relay
 from registry.plugin_api import Rule
 from registry.values.catalog import Service
-from support.access.guarded import AS_ROOT, guarded_agent
+from support.access.guarded import AS_ROOT, ROOT, guarded_agent
 from support.plugins.acting_plugin import ActingPlugin
 
 WEB = {"Service": "web", "Address": "10.0.0.7"}
@@ -99,3 +99,16 @@ async def test_after_a_restore_holders_register_again_and_removed_leases_stay_aw
             assert await agent.status(f"PUT lease/renew?service=web&id={name}") == 404
             await register(name)
             assert await agent.ok(f"PUT lease/renew?service=web&id={name}")
+
+
+async def test_a_restore_does_not_bring_back_a_lease_whose_deregistration_failed() -> None:
+    async with guarded_agent() as agent:
+        holder = await agent.token(service="=web:write")
+        snapshot = (await agent.send("GET snapshot")).content
+        for name, token in (("stopped", holder), ("running", ROOT)):
+            await agent.ok("PUT lease/register", token, BODY | {"Service": WEB | {"ID": name}})
+        await agent.change(holder, service="=web:read")
+        assert await agent.status("PUT lease/deregister?service=web&id=stopped", holder) == 403
+        (await agent.http.put("/v1/snapshot", content=snapshot, headers=AS_ROOT)).raise_for_status()
+        rows = await agent.until("catalog/service/web", lambda found: "running" in str(found))
+        assert [each["ServiceID"] for each in rows] == ["running"]

@@ -13,7 +13,7 @@ import pytest
 from registry.errors import Overloaded
 from registry.features.leases import leader as keeper_module
 from registry.features.leases.leader import LeaseKeeper
-from registry.features.leases.state import LEASES, RegisterLease, RenewLease
+from registry.features.leases.state import LEASES, ExpireLeases, RegisterLease, RenewLease
 from registry.features.leases.timers import LeaseTimers
 from registry.features.steering.state import SetDrain, SetWeight
 from registry.server.host import ReplicatedState
@@ -165,6 +165,16 @@ async def test_a_renewal_follows_a_proposed_expiry_and_a_failed_expiry_is_retrie
             await leader.clock.settle()
         leader.errors.append(Overloaded("the queue is full"))
         await leader.lapses_in(92)
+
+
+async def test_a_removal_that_arrives_after_a_renewal_keeps_the_instance() -> None:
+    """The proposal of a removal can time out, and still be committed later."""
+    async with Leader().leading() as leader:
+        await leader.register("web")
+        await leader.lapses_in(90)
+        assert await leader.renew("web")
+        leader.replica.apply(ExpireLeases(removed=(("web", "0"),)))
+        assert leader.passing()
 
 
 async def test_writes_through_the_catalog_leave_nothing_behind() -> None:
