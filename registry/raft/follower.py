@@ -38,13 +38,8 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
         if prev_term != request.prev_term:
             _refuse(replica, request)
             return
-    elif prev_term not in (None, request.prev_term):  # None: compacted, hence committed
-        raise InvariantViolated(
-            "the leader's log differs from what is committed here",
-            index=request.prev_index,
-            term=prev_term,
-            leader_term=request.prev_term,
-        )
+    else:
+        _validate_committed(replica, request)
     entries = request.entries
     verified = request.prev_index + len(entries)
     position = log.first_conflict(entries)
@@ -56,6 +51,29 @@ def handle_append(replica: Replica, request: AppendRequest) -> None:
     # Commit only up to `verified`: our later entries may not be in the leader's log (R-25).
     log.commit_to(min(request.commit_index, verified))
     _accept(replica, request.sender, verified)
+
+
+def _validate_committed(replica: Replica, request: AppendRequest) -> None:
+    """Raise `InvariantViolated` if the append contradicts entries that are committed here.
+
+    Raft rules that out, but each survivor of a manual recovery commits its own entries (R-59).
+    Comparing the last shared entry is enough, because equal entries have equal predecessors (R-23).
+    """
+    log = replica.log
+    count = min(log.commit_index - request.prev_index, len(request.entries))
+    index = request.prev_index + count
+    leader_term = request.entries[count - 1].term if count else request.prev_term
+    # The term of a compacted entry is unknown, but it cannot exceed the term of a later entry.
+    own_index = max(index, log.first_index - 1)
+    term = log.term(own_index) or 0
+    if leader_term > term or (leader_term < term and own_index == index):
+        raise InvariantViolated(
+            "the leader's log differs from what is committed here. Move this server's data "
+            "directory away and start it again, so that the leader sends its data",
+            index=index,
+            term=term,
+            leader_term=leader_term,
+        )
 
 
 def _accept(replica: Replica, leader: str, match_index: int) -> None:

@@ -50,6 +50,10 @@ PEERS_FILE = "peers.json"
 INFO_FILE = "peers.info"
 SNAPSHOTS = "snapshots"
 
+#: A recovery raises the term by this much. Another survivor may have entries of later terms that
+#: this server has missed. If a new leader reused such a term, different entries would look equal.
+TERM_GAP = 1000
+
 #: How many bytes of entries are applied at a time.
 _APPLY_BYTES = 8 << 20
 
@@ -216,7 +220,7 @@ def _recover(
     recovered = ServerIdentity(identity.server_id, new_cluster_id(servers, identity.cluster_id))
     left = LeftLog(log.segment, identity.cluster_id, index)
     # Start a new term with no vote cast, which voids any election that was in progress.
-    log.recover(meta, HardState(last_term + 1), recovered, order)
+    log.recover(meta, HardState(last_term + TERM_GAP), recovered, order)
     if left.segment.name:
         log.note(EngineNotes(left_log=left))
     store.sync()

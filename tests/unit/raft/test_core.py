@@ -226,7 +226,7 @@ def test_an_entry_that_conflicts_with_a_committed_one_stops_the_server() -> None
         prev_term=1,
         entries=tuple(log_of(5, first=2)),
     )
-    with pytest.raises(InvariantViolated, match="would be overwritten"):
+    with pytest.raises(InvariantViolated, match="differs from what is committed"):
         core.receive(conflict)
 
 

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from registry.errors import ConfigError
+from registry.raft.invariants import InvariantViolated
 from registry.raft.membership import AddLearner, encode_configuration
 from registry.raft.messages import (
     Configuration,
@@ -29,7 +30,13 @@ from registry.raft.messages import (
 from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
-from registry.server.cluster.recovery import INFO_FILE, PEERS_FILE, read_peers, recover_from_file
+from registry.server.cluster.recovery import (
+    INFO_FILE,
+    PEERS_FILE,
+    TERM_GAP,
+    read_peers,
+    recover_from_file,
+)
 from registry.server.skipping import log_failure
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine, encode_command
@@ -149,7 +156,7 @@ class TestOneServer:
         assert (log.first_index(), log.last_index()) == (7, 6)
         assert log.term(6) == 3
         # The new term has no votes yet, so an election that was in progress is void.
-        assert log.hard_state == HardState(6, "")
+        assert log.hard_state == HardState(5 + TERM_GAP, "")
         assert log.identity is not None
         assert log.identity.cluster_id
 
@@ -325,6 +332,39 @@ async def test_two_survivors_of_three_continue_and_ignore_the_third(
         assert third.leader_id == ""
         assert lost["c"].value(b"k") == b"before"
         assert (leader.is_leader, leader.term) == (True, term)
+
+
+@pytest.mark.parametrize(
+    ("extra_entries", "extra_term"),
+    [
+        pytest.param(1, 3, id="one-more-entry"),
+        pytest.param(50, 3, id="more-entries-than-the-new-leader"),
+        pytest.param(2, 7, id="of-a-term-that-the-others-missed"),
+    ],
+)
+async def test_a_survivor_with_entries_that_the_new_leader_lacks_stops(
+    tmp_path: Path, extra_entries: int, extra_term: int
+) -> None:
+    """The last leader c has applied its extra entries, so it would keep other data than a and b."""
+    disks = {name: Disk(tmp_path, name) for name in "abc"}
+    for disk in disks.values():
+        disk.write_log(command(b"k", b"v"))
+    data = encode_command(command(b"only-on-c", b"v").stamped(1))
+    extra = [Entry(3 + n, extra_term, EntryKind.COMMAND, data) for n in range(extra_entries)]
+    DiskLog(disks["c"].store).save(HardState(max(5, extra_term)), extra)
+    for disk in disks.values():
+        disk.request("a", "b", "c")
+        assert disk.recover()
+    servers = Servers(disks)
+    late = servers.drivers.pop("c")
+    async with servers.running():
+        leader = await servers.leader("a", "b")
+        for _ in range(5):
+            await leader.propose(encode_command(command(b"k", b"after").stamped(2)))
+        with pytest.raises(InvariantViolated, match="Move this server's data directory"):
+            async with asyncio.timeout(5):
+                await late.run()
+    assert disks["c"].value(b"only-on-c") == b"v"
 
 
 async def test_no_leader_is_elected_if_only_one_survivor_has_the_file(
