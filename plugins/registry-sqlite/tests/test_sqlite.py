@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 from pathlib import Path
 
@@ -36,6 +37,16 @@ def test_a_damaged_file_raises_a_one_line_error(tmp_path: Path) -> None:
         SqliteStore.open(tmp_path)
     assert "\n" not in str(caught.value)
     assert str(tmp_path) in str(caught.value)
+
+
+def test_sync_makes_the_log_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Killing a process cannot show this, because the kernel keeps unsynced writes."""
+    with contextlib.closing(SqliteStore.open(tmp_path)) as store:
+        put(store, (b"k", b"v"))
+        synced: list[int] = []
+        monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.fstat(file).st_ino))
+        store.sync()
+        assert (tmp_path / "store.db-wal").stat().st_ino in synced
 
 
 def test_the_log_is_moved_into_the_database(

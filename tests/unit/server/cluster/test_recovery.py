@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from registry.errors import ConfigError
+from registry.errors import ConfigError, DiskFull
 from registry.raft.invariants import InvariantViolated
 from registry.raft.membership import AddLearner, encode_configuration
 from registry.raft.messages import (
@@ -244,6 +244,19 @@ class TestOneServer:
         old.mkdir(parents=True)
         disk.recover()
         assert not old.exists()
+
+    def test_the_file_stays_until_the_recovery_is_synced(self, tmp_path: Path) -> None:
+        class FailingStore(MemoryStore):
+            def sync(self) -> None:
+                if disk.peers.exists() and DiskLog(self).recovery:
+                    raise DiskFull("no room")
+
+        disk = Disk(tmp_path, "a", FailingStore())
+        disk.write_log(command(b"k", b"v"))
+        disk.request("a")
+        with pytest.raises(DiskFull):
+            disk.recover()
+        assert disk.peers.exists()
 
     def test_the_recovery_is_durable(self, tmp_path: Path) -> None:
         store = RocksStore.open(tmp_path / "store")

@@ -264,6 +264,8 @@ def test_a_restart_completes_the_switch_after_a_crash() -> None:
             break
         store.writes_left = -1
         restarted = StateMachine(store, report=log_failure)
+        # Earlier entries may have been compacted, so the state must not fall behind them.
+        assert restarted.applied_index >= whole.log[-2].index
         restarted.apply(whole.log)  # the log is read again
         assert checksum(store) == whole.checksum()
         assert restarted.index == whole.machine.index
