@@ -16,6 +16,11 @@ _PUBLIC_HEADERS = re.compile(r"host|user-agent|(accept|content|x-forwarded)(-.+)
 _PUBLIC_VALUES = frozenset({"", "0", "1", "true", "false"})
 #: A value up to this length is hidden only as a whole word, or "eu" would garble "queue".
 _SHORT_LENGTH_MAX = 3
+#: Most values to search for. The search runs on the event loop, and a caller chooses the headers.
+_SECRETS_MAX = 64
+#: Stands for `MASK` until the end, so that masking never enlarges the text that is searched next.
+#: It is a lone surrogate, which no header and no decoded response contains.
+_MARK = "\udc00"
 
 _BACKSLASH_ESCAPE = re.compile(r"\\(?:(?:u00|x)([0-7][0-9a-fA-F])|(\W))")
 _HTML_ENTITY = re.compile(r"&#?\w{1,8};")
@@ -26,7 +31,7 @@ def secrets_of(headers: Iterable[tuple[str, str]]) -> list[str]:
     values = (value for name, value in headers if _may_be_key(name, value))
     parts = (part for value in values for part in (value, value.partition(" ")[2]))
     forms = (form for each in parts if each not in _PUBLIC_VALUES for form in _echoed_forms(each))
-    return sorted(forms, key=len, reverse=True)
+    return sorted(dict.fromkeys(forms), key=len, reverse=True)
 
 
 def _echoed_forms(value: str) -> list[str]:
@@ -46,10 +51,13 @@ def _may_be_key(header: str, value: str) -> bool:
 def hide_secrets(text: str, secrets: Sequence[str]) -> str:
     """Mask the secrets, also under two layers of the escapes of JSON, HTML or URLs.
 
-    A text that has an escaped secret is returned unescaped.
+    A text that has an escaped secret is returned unescaped. With more than `_SECRETS_MAX` secrets,
+    the whole text is masked.
     """
     if not secrets:
         return text
+    if len(secrets) > _SECRETS_MAX:
+        return MASK
     text = _masked(text, secrets)
     decoders: list[Callable[[str], str]] = [_unescape_backslashes, _unescape_html, unquote_plus]
     for layers in product(decoders, repeat=2):
@@ -59,15 +67,15 @@ def hide_secrets(text: str, secrets: Sequence[str]) -> str:
             if plain != text and (masked := _masked(plain, secrets)) != plain:
                 text = masked
                 plain = masked
-    return text
+    return text.replace(_MARK, MASK)
 
 
 def _masked(text: str, secrets: Sequence[str]) -> str:
     for secret in secrets:
         if len(secret) <= _SHORT_LENGTH_MAX:
-            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", MASK, text)
-        elif secret not in MASK:  # or each pass would enlarge the masks
-            text = text.replace(secret, MASK)
+            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", _MARK, text)
+        else:
+            text = text.replace(secret, _MARK)
     return text
 
 

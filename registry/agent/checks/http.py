@@ -31,6 +31,9 @@ logger = logging.getLogger("registry.agent")
 USER_AGENT = "Consul Health Check"
 ACCEPT = "text/plain, text/*, */*"
 
+#: A longer reason phrase is left out, because searching it for secrets would block the event loop.
+_PHRASE_LENGTH_MAX = 1024
+
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 
 
@@ -102,7 +105,8 @@ class HttpRunner(BoundRunner):
 
     def _result(self, response: Response) -> CheckResult:
         code = response.code
-        phrase = hide_secrets(response.phrase, self._secrets)
+        phrase = response.phrase if len(response.phrase) <= _PHRASE_LENGTH_MAX else ""
+        phrase = hide_secrets(phrase, self._secrets)
         text = hide_secrets(response.body.text(), self._secrets)
         if self._secrets and response.body.total > response.body.limit:
             text = text[len(self._secrets[0]) :]  # it may begin in the middle of a secret

@@ -182,6 +182,25 @@ def test_an_escaped_key_is_hidden(key: str) -> None:
         assert hide_secrets(echo, ["another", "al"]) == echo
 
 
+def test_a_mask_is_not_masked_again() -> None:
+    """Otherwise a few dozen such values would enlarge the text to gigabytes."""
+    assert hide_secrets("abcdabcd", ["abcd", "denh", "idhi"]) == "hiddenhidden"
+
+
+@pytest.mark.parametrize(("count", "shown"), [(64, "200 OK Output: body"), (65, "200 hidden")])
+async def test_a_response_is_searched_only_for_a_limited_number_of_keys(
+    dialer: Dialer, target: Target, count: int, shown: str
+) -> None:
+    header = {"X-Key": [f"key-{number}" for number in range(count)]}
+    result = await http_runner(dialer, f"http://{target.address}/ok", header=header).run()
+    assert (result.status, shown in result.output) == ("passing", True)
+
+
+async def test_a_huge_reason_phrase_is_left_out(dialer: Dialer, target: Target) -> None:
+    url = f"http://{target.address}/status/200_{'a' * 2000}"
+    assert (await http_runner(dialer, url).run()).output.endswith(": 200  Output: body")
+
+
 async def test_a_key_that_the_output_limit_cuts_is_hidden(dialer: Dialer, target: Target) -> None:
     header = {"X-Pin": ("s3" * 3000,)}
     result = await http_runner(dialer, f"http://{target.address}/echo", header=header).run()
