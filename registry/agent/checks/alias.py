@@ -10,6 +10,7 @@ no token.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
 from contextlib import nullcontext
 from typing import NamedTuple
@@ -79,9 +80,18 @@ class AliasRunner(BoundRunner):
         else:
             await self._follow_catalog(report)
 
+    async def _wait_for_turn(self) -> None:
+        """Let at most one alias check continue in each iteration of the event loop.
+
+        One change can wake a thousand alias checks, each of which reads all checks of the node.
+        """
+        async with self.context.alias_turn:
+            await asyncio.sleep(0)
+
     async def _follow_local(self, report: Report) -> None:
         failures = 0
         while True:
+            await self._wait_for_turn()
             caller = self._caller()
             try:
                 permissions = await caller.permissions() if caller else ALL_PERMISSIONS
@@ -112,6 +122,7 @@ class AliasRunner(BoundRunner):
         index = 0
         failures = 0
         while True:
+            await self._wait_for_turn()
             try:
                 index, result = await self._remote_result(index)
                 failures = 0

@@ -10,6 +10,7 @@ those of plugins may also implement these protocols, which the agent detects:
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
@@ -60,6 +61,8 @@ class CheckContext(msgspec.Struct, frozen=True):
     tokens: AgentTokens = msgspec.field(default_factory=AgentTokens)
     is_from_file: bool = False
     rng: random.Random = msgspec.field(default_factory=random.Random)
+    #: Shared by the alias checks of an agent, which take turns.
+    alias_turn: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 
 
 @runtime_checkable

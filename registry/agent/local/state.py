@@ -188,6 +188,7 @@ class LocalState:
         #: While it is set, registrations and their removals raise `Unavailable`.
         self.is_held = self._changes.is_held
         self._starts = StartQueue(self.clock, self.rng)
+        self._alias_turn = asyncio.Lock()
         # Always the real clock, even in tests, because probes wait for real targets.
         self.probes = Probes(metrics or Metrics(), LoopClock())
         self._states = CheckStates(data_dir, self.checks, self.clock)
@@ -806,6 +807,7 @@ class LocalState:
                     tokens=self.tokens,
                     is_from_file=check.source == FROM_FILE,
                     rng=self.rng,
+                    alias_turn=self._alias_turn,
                 )
             )
         if isinstance(runner, TtlRunner):

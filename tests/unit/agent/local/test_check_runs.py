@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from registry.agent.local.state import LocalState
 from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import running, service, state_of, ttl
@@ -37,6 +39,18 @@ async def test_an_alias_follows_a_local_service(local: LocalState, clock: Manual
         await local.remove_service("a")
         await clock.settle()
         assert state_of(local, "al")[1] == "Service a could not be found on node "
+
+
+async def test_many_aliases_of_one_service_let_other_tasks_run(local: LocalState) -> None:
+    def passing() -> int:
+        return sum(check.status == "passing" for check in local.checks_of("b"))
+
+    await local.add_service(service("a", ttl("c", status="passing")))
+    await local.add_service(service("b", *(alias(f"al{number}", "a") for number in range(100))))
+    async with running(local), asyncio.timeout(30):
+        while (before := passing()) < 100:
+            await asyncio.sleep(0)
+            assert passing() - before <= 1
 
 
 async def test_an_alias_without_a_service_ignores_itself(
