@@ -159,6 +159,21 @@ async def test_an_emptied_file_of_settings_stays_faulty(
         assert "rack" not in (await agent.ok("GET agent/self"))["Meta"]
 
 
+async def test_an_outdated_version_does_not_return_after_a_full_disk(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*arguments: object) -> None:
+        raise OSError("no space left on device")
+
+    host.define("web", port=1)
+    async with host.agent() as agent:
+        monkeypatch.setattr("registry.agent.files.last_good.replace_private_file", refuse)
+        host.define("web", port=2)
+        await agent.ok(RELOAD)
+    host.write("web", TYPO)
+    await host.assert_no_start("web.json")
+
+
 async def test_no_start_without_the_format_of_a_file_of_settings(host: Host) -> None:
     (host.files / "acl.conf").write_text('{"acl": {"enabled": true}}')
     async with host.agent("-config-format=json"):

@@ -11,6 +11,7 @@ import pytest
 import watchfiles
 
 from registry.config.edits import edits
+from registry.config.watched_paths import file_versions
 from support.timing.waiting import until
 
 
@@ -114,6 +115,30 @@ async def test_edits_are_found_without_notifications(
         directory.mkdir()
         assert await anext(found) == {"config.d"}
     assert caplog.text.count("file notifications are unavailable") == 1
+
+
+async def test_a_file_is_reported_only_when_it_has_stopped_changing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "web.json"
+    contents = ["{", '{"service":', '{"service": {}}']
+
+    def refuse(*paths: Path, **options: Any) -> None:
+        raise OSError("limit reached")
+
+    def look_then_write(*arguments: Any) -> object:
+        versions = file_versions(*arguments)
+        if contents:
+            path.write_text(contents.pop(0))
+        return versions
+
+    monkeypatch.setattr(watchfiles, "watch", refuse)
+    monkeypatch.setattr("registry.config.edits.file_versions", look_then_write)
+    monkeypatch.setattr("registry.config.edits.COMPARE_S", 0.01)
+    monkeypatch.setattr("registry.config.edits.STEP_MS", 1)
+    async with asyncio.timeout(30), aclosing(edits([str(tmp_path)], lambda: {".json"})) as found:
+        assert await anext(found) == {"web.json"}
+        assert path.read_text() == '{"service": {}}'
 
 
 async def test_notifications_go_on_after_a_name_that_is_not_utf_8(

@@ -107,6 +107,17 @@ async def test_state_and_next_run_stay(host: Host, how: str) -> None:
     assert host.runs[1:] == [pytest.approx(host.runs[0] + 1800)]
 
 
+async def test_a_state_from_the_future_is_not_trusted(host: Host) -> None:
+    """If the clock was set back, the state's age is unknown, and its TTL would last too long."""
+    async with started(host):
+        await host.define(ttl("c", 10))
+        host.local.update_ttl("c", "passing", "")
+        await host.stack.aclose()
+        host.clock = ManualClock(wall=host.clock.wall() - 3600)
+        await host.start()
+        assert host.state[0] == "critical"
+
+
 @disturbances
 async def test_counters_stay(host: Host, how: str) -> None:
     check = probe(10, success_before_passing=3, failures_before_critical=3)
