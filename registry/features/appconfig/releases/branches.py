@@ -18,7 +18,7 @@ from registry.features.appconfig.store.commits import (
 )
 from registry.features.appconfig.store.current import PAUSE_LEVEL
 from registry.features.appconfig.store.releases import Release
-from registry.features.appconfig.store.rights import ROOT, folder_of
+from registry.features.appconfig.store.rights import ROOT, below_root
 from registry.state.base import Command, Event, Transaction
 from registry.state.level import state_level
 from registry.storage.store import Reader
@@ -118,6 +118,6 @@ def _note(
     name = (
         f"commit {commit.id[:8]} of {commit.repository} by {commit.author or 'an unknown author'}"
     )
-    prefix = folder_of(apps[0]) if len(apps) == 1 else ROOT
+    prefix = below_root(f"{apps[0]}/") if len(apps) == 1 else ROOT
     reason = shortened(reason, _REASON_MAX)
     tx.events.append(Event("commit", action, name, reason=reason, prefix=prefix))

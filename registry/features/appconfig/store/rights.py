@@ -16,6 +16,7 @@ from msgspec.structs import astuple, replace
 
 from registry.acl.permissions import Permissions
 from registry.errors import PermissionDenied
+from registry.features.appconfig.files.tree import ANY
 from registry.features.appconfig.store.revisions import Override, Revision
 from registry.state.acl.declarations import validate_stored
 from registry.state.acl.tables import find_token
@@ -26,17 +27,31 @@ ROOT: Final = b"config/"
 _NAME_MAX: Final = 64
 
 
+def below_root(path: str) -> bytes:
+    return ROOT + path.encode("utf-8", "surrogateescape")
+
+
 def folder_of(app: str) -> bytes:
-    return ROOT + f"{app}/".encode("utf-8", "surrogateescape")
+    return _guarding_prefix(app, "")
 
 
 def prefix_of(app: str, profile: str = "") -> bytes:
-    return folder_of(f"{app}/profile/{profile}" if profile else f"{app}/default")
+    return _guarding_prefix(app, f"profile/{profile}/" if profile else "default/")
+
+
+def _guarding_prefix(app: str, part: str) -> bytes:
+    """Return the prefix that guards a part of an application. `app` may come from a request.
+
+    A Spring repository answers for any name, but two kinds of names have no folder of their own,
+    and so need all of `config/`. The name `*` gets the files of every application. The folder of a
+    name such as `web/default` would lie within that of `web`.
+    """
+    return ROOT if app == ANY or "/" in app else below_root(f"{app}/{part}")
 
 
 def claim_prefix(claim: str) -> bytes:
     """The prefix that covers each application of a claim: `config/team-` for `team-*`."""
-    return folder_of(claim)[:-2] if claim.endswith("*") else folder_of(claim)
+    return below_root(claim[:-1]) if claim.endswith(ANY) else folder_of(claim)
 
 
 def secret_key(app: str, profile: str, name: str) -> bytes:

@@ -399,3 +399,33 @@ async def test_a_token_sees_no_message_of_another_application(
         await agent.ok("GET release/list", token),
     ]
     assert [word in str(shown) for word in ("merger", "abcdef12", "Grace")] == [reads_job] * 3
+
+
+async def test_a_name_with_a_slash_does_not_borrow_the_permission_for_a_profile(
+    agent: Guarded,
+) -> None:
+    await apply(agent, SPRING | {"application-prod.yml": "password: of-prod"})
+    token = await agent.token(key="config/web/default/:read")
+    for path in "info/1", "diff/1":
+        assert "of-prod" in (await agent.send(f"GET release/{path}?app=web")).text
+        for app in "web", "web/default":
+            assert await agent.status(f"GET release/{path}?app={app}", token) == 403
+    assert await agent.ok("GET release/list?app=web/default", token) == []
+
+
+async def test_the_name_for_all_files_needs_the_permission_for_all_applications(
+    agent: Guarded,
+) -> None:
+    await apply(agent, SPRING)
+    everything = 'key_prefix "config/" { policy = "read" }'
+    allowed = await agent.issue(everything)
+    denied = await agent.issue(everything, 'key_prefix "config/mail/" { policy = "deny" }')
+    for path in (
+        "appconfig/*?file=mail.yml",
+        "kv/_appconfig/*/default/-/files/mail.yml?raw",
+        "release/info/1?app=*",
+        "release/diff/1?app=*",
+    ):
+        assert "host: m" in (await agent.send(f"GET {path}", allowed.secret)).text
+        assert await agent.status(f"GET {path}", denied.secret) == 403
+    assert await agent.status("GET appconfig/web", denied.secret) == 200
