@@ -5,12 +5,17 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
+from registry.errors import InvalidInput
+
 from .decrypting import UNAVAILABLE, Decrypter
-from .placeholders import Placeholders, text_of
+from .placeholders import CHARACTERS_MAX, Placeholders, text_of
+
+#: Each value counts as this many characters besides its name, so that their number is bounded too.
+_NODE_CHARACTERS: Final = 64
 
 
 def rewritten(body: bytes, format: str, decrypter: Decrypter, *, fills: bool) -> bytes:
@@ -19,7 +24,7 @@ def rewritten(body: bytes, format: str, decrypter: Decrypter, *, fills: bool) ->
     `body` is JSON: flat names for the format "properties", and otherwise a tree.
     """
     tree = msgspec.json.decode(body)
-    encrypted = dict(_leaves(tree, ""))
+    encrypted = _leaves(tree)
     values = decrypter.decrypted(encrypted)
     placeholders = Placeholders(values)
 
@@ -41,12 +46,28 @@ def _children(node: dict[str, Any] | list[Any], name: str) -> Iterator[tuple[Any
     return ((key, f"{name}.{key}" if name else key, each) for key, each in node.items())
 
 
-def _leaves(node: Any, name: str) -> Iterator[tuple[str, Any]]:
+def _nodes(node: Any, name: str) -> Iterator[tuple[str, Any]]:
+    yield name, node
     if isinstance(node, dict | list):
         for _, child_name, child in _children(node, name):
-            yield from _leaves(child, child_name)
-    else:
-        yield name, node
+            yield from _nodes(child, child_name)
+
+
+def _leaves(tree: Any) -> dict[str, Any]:
+    """Return each scalar by its full name. Raises `InvalidInput` if the names are too large.
+
+    A full name repeats the names above it, so those of a small file can take gigabytes.
+    """
+    leaves = {}
+    characters = 0
+    for name, node in _nodes(tree, ""):
+        characters += len(name) + _NODE_CHARACTERS
+        if characters > CHARACTERS_MAX:
+            remedy = "use fewer values or shorter names, or add ?resolvePlaceholders=false"
+            raise InvalidInput(f"the document is too large to fill in or decrypt: {remedy}")
+        if not isinstance(node, dict | list):
+            leaves[name] = node
+    return leaves
 
 
 def _mapped(node: Any, name: str, final: Callable[[str], Any], left_out: set[str]) -> Any:

@@ -63,10 +63,12 @@ async def test_only_a_token_that_may_read_secrets_gets_the_plain_text(
     agent: Guarded, caplog: pytest.LogCaptureFixture
 ) -> None:
     plain = 'key_prefix "config/" { policy = "read" }'
+    denial = 'key_prefix "config/shop/default/db/" { policy = "read", secrets = "deny" }'
     for rules, is_allowed in [
         ([secrets_rule("shop/")], True),
         ([secrets_rule("shop/default/"), secrets_rule("shop/profile/prod/")], True),
         ([plain], False),
+        ([secrets_rule("shop/"), denial], False),
         ([plain, secrets_rule("wrong/")], False),
         ([plain, secrets_rule("shop/default/"), secrets_rule("shop/profile/dev/")], False),
     ]:

@@ -139,6 +139,18 @@ async def test_placeholders_are_bounded(agent: Guarded, value: str) -> None:
     assert (answer.status_code, "resolvePlaceholders=false" in answer.text) == (400, True)
 
 
+async def test_a_long_name_above_many_values_is_bounded(agent: Guarded) -> None:
+    # The full name of each item repeats the long name.
+    for count, status in (10, 200), (1000, 400):
+        files = {
+            "big/default.json": f'{{"{"k" * 20_000}": {[0] * count}}}',
+            "big/a.yaml": "x: ${y}",
+        }
+        await agent.ok("PUT release/apply", body={"Files": files, "Repository": "big"})
+        assert await agent.status(f"{GET}/big-a.json") == status
+        assert await agent.status(f"{GET}/big-a.json?resolvePlaceholders=false") == 200
+
+
 async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None:
     token = await agent.token(key="config/base/:read")
     path = "/spring-config/base/prod"
@@ -153,6 +165,15 @@ async def test_the_token_is_a_password_or_springs_header(agent: Guarded) -> None
     await agent.ok("PUT release/apply", body={"Set": [secret]})
     assert (await agent.ok(f"{GET}/base-prod.json"))["pw"] == "s3"
     assert await agent.status(f"GET {path}", token) == 403
+
+
+async def test_concurrent_reads_do_not_share_a_revealed_secret(agent: Guarded) -> None:
+    secret = {"Application": "base", "Name": "pw", "Value": "s3", "Secret": True}
+    await agent.ok("PUT release/apply", body={"Set": [secret]})
+    token = await agent.token(key="config/base/:read")
+    for path in f"{GET}/base/prod", "GET appconfig/base":
+        statuses = await asyncio.gather(*(agent.status(path, it) for it in [ROOT, token] * 5))
+        assert statuses == [200, 403] * 5
 
 
 async def test_an_override_reaches_the_group_of_its_profile(agent: Guarded) -> None:
