@@ -49,7 +49,7 @@ async def describe_rejection(
 
 def _known_part(setting: str, bodies: list[bytes], throttle: Throttle) -> str:
     """Return the longest prefix of `setting` that is a name in any of these configurations."""
-    wanted = set(_beginnings(setting[:_SETTING_CHARACTERS_MAX]))
+    wanted = set(_beginnings(setting))
     names = (it for body in bodies for it in msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
     known = (each for name in throttle.through(names) for each in _beginnings(name))
     return max(wanted.intersection(known), key=len, default="")
@@ -57,4 +57,5 @@ def _known_part(setting: str, bodies: list[bytes], throttle: Throttle) -> str:
 
 def _beginnings(name: str) -> Iterator[str]:
     """For `db.hosts[0]`, return `db`, `db.hosts` and `db.hosts[0]`."""
+    name = name[:_SETTING_CHARACTERS_MAX]  # the cost is quadratic in the length
     return (name[: each.start()] for each in re.finditer(r"[.\[]|\Z", name))

@@ -450,3 +450,10 @@ async def test_a_client_may_change_its_agent(agent: Guarded, tmp_path: Path) -> 
         await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}, "Now": True})
         assert await pool(client, f"instance=w1&{after(tried)}") == 1
         await shows(agent, {"test-node/w1": "fetched 1"})
+
+
+async def test_a_long_name_does_not_slow_down_a_rejection(agent: Guarded) -> None:
+    await release(agent, files(1) | {"long/default.json": f'{{"a{"." * 300_000}": 1}}'})
+    body = {"Instance": "w1", "Error": "invalid", "Setting": "unknown"}
+    async with asyncio.timeout(10):  # to hash each of the name's beginnings would take a minute
+        await agent.ok("PUT appconfig/long/running", body=body)
