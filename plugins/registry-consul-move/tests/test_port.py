@@ -181,6 +181,9 @@ async def test_certificates(tmp_path: Path, caplog: pytest.LogCaptureFixture) ->
 
         assert "Permission denied" in await sign(signing_request(key), token="")
         assert "invalid certificate signing request" in await sign(b"nonsense")
+        signed = x509.load_pem_x509_csr(signing_request(key)).public_bytes(Encoding.DER)
+        forged = x509.load_der_x509_csr(signed[:-1] + bytes([signed[-1] ^ 1]))
+        assert "invalid signature" in await sign(forged.public_bytes(Encoding.PEM))
         for arguments, error in (
             (("agent/client/dc/dc1/id/web2",), "Permission denied"),
             (("agent/client/dc/dc2/id/web1",), "only agents of dc1"),

@@ -155,6 +155,7 @@ def test_checks(labels: dict[str, str], expected: SourcedCheck | None) -> None:
     [
         ({"CHECK_SCRIPT": "true"}, "cannot run a script"),
         ({"CHECK_HTTP": "@example.com/"}, "SERVICE_CHECK_HTTP must be a path"),
+        ({"CHECK_HTTPS": "@example.com/"}, "SERVICE_CHECK_HTTPS must be a path"),
         ({"CHECK_TTL": "soon"}, "SERVICE_CHECK_TTL must be a duration"),
         ({"CHECK_INITIAL_STATUS": "fine"}, "must be passing"),
     ],
