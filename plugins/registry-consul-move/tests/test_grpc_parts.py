@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import struct
+import tracemalloc
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -140,6 +142,60 @@ async def test_a_broken_connection_ends_its_calls(last: bytes, error: type[Excep
         await peer.serve()
     assert [type(each) for each in caught.value.exceptions] == [error]
     assert peer.calls == peer.held_bytes == 0
+
+
+def frame(kind: int, payload: bytes, stream: int = 0) -> bytes:
+    return len(payload).to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + payload
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        pytest.param(frame(0, bytes(1 << 20), 1)[:9], id="frame"),
+        pytest.param(frame(1, bytes(16_000), 1) + frame(9, bytes(16_000), 1) * 2, id="headers"),
+    ],
+)
+@pytest.mark.parametrize("read_bytes", [5, 1 << 16])
+async def test_an_oversized_frame_is_not_buffered(start: bytes, read_bytes: int) -> None:
+    peer = Peer()
+    peer.flush()
+    for at in range(0, len(start), read_bytes):
+        peer.sent.put_nowait(start[at : at + read_bytes])
+    peer.sent.put_nowait(b"")
+    with pytest.raises(ExceptionGroup) as caught:
+        await peer.serve()
+    assert caught.group_contains(RemoteProtocolError, match="more than")
+
+
+async def test_the_limit_for_headers_holds_for_each_request() -> None:
+    async with served() as peer:
+        for _ in range(5):
+            headers = {":method": "POST", ":scheme": "http", ":authority": "a", ":path": "/10"}
+            stream = peer.http2.get_next_available_stream_id()
+            peer.http2.send_headers(stream, [*headers.items(), ("long", "~" * 12_000)])
+            peer.http2.send_data(stream, bytes(5), end_stream=True)
+            peer.flush()
+            await peer.receives(stream, 10)
+
+
+async def test_unknown_settings_take_no_memory() -> None:
+    async with served() as peer:
+        await peer.receives(peer.open(10), 10)
+        settings = b"".join(struct.pack(">HI", code, 1) for code in range(100, 2800))
+        tracemalloc.start()
+        try:
+            peer.sent.put_nowait(frame(4, settings))
+            await peer.receives(peer.open(10), 10)
+            assert tracemalloc.get_traced_memory()[0] < 1 << 20
+        finally:
+            tracemalloc.stop()
+
+
+async def test_a_client_cannot_make_the_server_keep_the_headers_of_replies() -> None:
+    async with served() as peer:
+        peer.http2.update_settings({1: 1 << 31})  # HEADER_TABLE_SIZE
+        await peer.receives(peer.open(10), 10)
+        assert not peer.http2.decoder.header_table.dynamic_entries  # a copy of the server's table
 
 
 async def test_a_client_must_answer_pings(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,10 +17,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
-from h2.settings import SettingCodes, Settings
 
 from registry.errors import RemoteProtocolError
 from registry.hooks import ServerConnection
@@ -28,6 +25,7 @@ from registry.hooks import ServerConnection
 from ..memory import Memory
 from ..methods import CallError
 from ..streams import ENDING, PING_INTERVAL_S, UNANSWERED_PINGS_MAX
+from .http2 import REQUEST_BYTES_MAX, FrameSizes, Http2
 
 #: The most streams per connection. It is lower than for yamux, because h2 scans all streams
 #: whenever one opens.
@@ -35,9 +33,6 @@ STREAMS_MAX = 4096
 
 #: The time limit for receiving a request, and for a client to open its flow-control window.
 STALL_S_MAX = 30.0
-
-#: The size limit for a request's headers, and for its message, which has a token and some names.
-_REQUEST_BYTES_MAX: Final = 16 << 10
 
 #: The estimated memory use of a stream whose request has not arrived yet.
 _STREAM_BYTES: Final = 4 << 10
@@ -72,19 +67,6 @@ class Request(NamedTuple):
 Send = Callable[[Sequence[bytes]], Awaitable[None]]
 
 
-class _Http2(H2Connection):
-    MAX_CLOSED_STREAMS = 256
-    DEFAULT_MAX_HEADER_LIST_SIZE = _REQUEST_BYTES_MAX
-
-    def __init__(self) -> None:
-        super().__init__(H2Configuration(client_side=False))
-        # Announce more streams than we allow. At the announced limit a client waits silently, while
-        # at our real limit it gets an error.
-        limit = {SettingCodes.MAX_CONCURRENT_STREAMS: 2 * STREAMS_MAX}
-        self.local_settings = Settings(client=False, initial_values=limit)
-        self.initiate_connection()
-
-
 @dataclass(slots=True)
 class _Stream:
     id: int
@@ -110,7 +92,9 @@ class Transport:
         self._connection = connection
         self._memory = memory
         self._answer = answer
-        self._http2 = _Http2()
+        # Announce more streams than we allow. At the announced limit a client waits silently, while
+        # at our real limit it gets an error.
+        self._http2 = Http2(2 * STREAMS_MAX)
         self._streams: dict[int, _Stream] = {}
         self._held_bytes = self._unsent_bytes = self._unanswered_pings = 0
         #: `_turn` lets only one stream send at a time, so that each snapshot completes quickly. The
@@ -160,10 +144,12 @@ class Transport:
             self._has_output.set()
 
     async def _read(self, data: bytes) -> None:
+        sizes = FrameSizes()
         try:
             while data := data or await self._connection.read():
                 for start in range(0, len(data), _BYTES_PER_STEP):
-                    for event in self._http2.receive_data(data[start : start + _BYTES_PER_STEP]):
+                    sizes.validate(part := data[start : start + _BYTES_PER_STEP])
+                    for event in self._http2.receive_data(part):
                         self._handle(event)
                     await self._flush()
                 data = b""
@@ -208,7 +194,7 @@ class Transport:
     def _add(self, stream: _Stream, data: bytes) -> None:
         stream.body += data
         self._hold(stream, len(data))
-        if len(stream.body) > _REQUEST_BYTES_MAX:
+        if len(stream.body) > REQUEST_BYTES_MAX:
             stream.has_request.set()
 
     async def _serve(self, stream: _Stream, is_excess: bool) -> None:
@@ -223,8 +209,8 @@ class Transport:
 
     async def _request(self, stream: _Stream) -> Request:
         await _wait(stream.has_request, "the request did not arrive in time")
-        if len(stream.body) > _REQUEST_BYTES_MAX:
-            raise CallError(f"the request has more than {_REQUEST_BYTES_MAX} bytes", 400)
+        if len(stream.body) > REQUEST_BYTES_MAX:
+            raise CallError(f"the request has more than {REQUEST_BYTES_MAX} bytes", 400)
         body = bytes(stream.body[_PREFIX.size :])
         if not stream.body.startswith(_PREFIX.pack(False, len(body))):
             raise CallError("the request is not one uncompressed message", 400)
