@@ -9,8 +9,9 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NoReturn
 from xml.etree import ElementTree
+from xml.parsers import expat
 
 import msgspec
 
@@ -24,18 +25,31 @@ def decode(body: bytes, *, is_json: bool) -> Any:
     try:
         if is_json:
             return msgspec.json.decode(body)
-        text = body.decode()
-        if "<!DOCTYPE" in text:  # its entities could expand to any size
-            raise ValueError("a DOCTYPE is not allowed")
-        root = ElementTree.fromstring(text)
+        root = _parse_xml(body)
         return {root.tag: _data(root)}
-    except (msgspec.DecodeError, ElementTree.ParseError, RecursionError) as error:
+    except (msgspec.DecodeError, expat.ExpatError, RecursionError) as error:
         raise ValueError(str(error)) from error
+
+
+def _parse_xml(body: bytes) -> ElementTree.Element:
+    """Parse XML without entities and namespaces, which could both multiply its size."""
+    builder = ElementTree.TreeBuilder()
+    parser = expat.ParserCreate("utf-8")
+    parser.StartDoctypeDeclHandler = _refuse_doctype
+    parser.StartElementHandler = builder.start
+    parser.EndElementHandler = builder.end
+    parser.CharacterDataHandler = builder.data
+    parser.Parse(body, True)
+    return builder.close()
+
+
+def _refuse_doctype(*declaration: object) -> NoReturn:
+    raise ValueError("a DOCTYPE is not allowed")
 
 
 def _data(element: ElementTree.Element) -> Any:
     text = (element.text or "").strip()
-    fields = {f"@{name}": value for name, value in element.items()}
+    fields = {f"@{name}": value for name, value in element.items() if name[:5] != "xmlns"}
     fields |= {child.tag: _data(child) for child in element}
     if not fields:
         return text
@@ -77,7 +91,8 @@ def _element(name: str, content: Any) -> ElementTree.Element:
     element = ElementTree.Element(name.lower() if name == "overriddenStatus" else name)
     for key, value in content.items() if isinstance(content, dict) else [("$", content)]:
         if key == "$":
-            element.text = _NOT_IN_XML.sub("", str(value))
+            # Replace such a character: without it, a name could turn into another service's name.
+            element.text = _NOT_IN_XML.sub("\ufffd", str(value))
         elif key in ("@class", "@enabled"):
             element.set(key[1:], value)
         elif _XML_NAME.fullmatch(key):

@@ -22,4 +22,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         # Eureka shows names in upper case, so skip any that would change, like "ß" to "SS".
         if name == SERVERS or name.upper().lower() != name:
             return False
+        # The name is also the default virtual address, in which "mine,theirs" is two names.
+        if "," in name or name != name.strip():
+            return False
         return any(fnmatchcase(name, each.lower()) for each in self.services)

@@ -19,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import registry_eureka
 
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.access.guarded import guarded_agent
 from support.timing.waiting import until
 
 JSON = {"Accept": "application/json"}
@@ -279,7 +280,7 @@ async def test_other_services_are_applications(agent: InProcessAgent) -> None:
     assert root.findtext("apps__hashcode") == "DOWN_1_OUT_OF_SERVICE_1_UP_1_"
     (first,) = root.findall("application[name='DB']/instance[instanceId='test-node:a']")
     paths = ("ipAddr", "port[@enabled='true']", "vipAddress", "metadata/note", "overriddenstatus")
-    assert [*map(first.findtext, paths)] == ["127.0.0.1", "5432", "db", "<>", "UNKNOWN"]
+    assert [*map(first.findtext, paths)] == ["127.0.0.1", "5432", "db", "<\ufffd>", "UNKNOWN"]
     assert (await agent.http.delete("/eureka/apps/DB/test-node:a")).status_code == 404
     await agent.http.put(f"/eureka/apps/DB/test-node:a/status?value={OUT}")
     assert (await get(agent, "/eureka/apps"))["apps__hashcode"] == "DOWN_1_OUT_OF_SERVICE_2_"
@@ -401,6 +402,48 @@ async def test_a_virtual_address_needs_the_right_to_its_name() -> None:
         (await agent.http.put("/v1/catalog/register", json=alike)).raise_for_status()
         listed = (await get(agent, "/eureka/apps"))["application"]
         assert [each["name"] for each in listed] == ["SHOP"]
+
+
+ALL_SERVICES = {"settings": {"eureka": {"services": ["*"]}}}
+
+
+@pytest.mark.parametrize("name", ["team-a,pay", " pay", "pay\xa0", "p\x01ay", "p\uffffay"])
+async def test_no_service_is_shown_under_the_name_of_another(name: str) -> None:
+    async with guarded_agent({"eureka": registry_eureka}, selection=ALL_SERVICES) as server:
+        await server.register("n", "team-a")
+        await server.register("n", name)
+        listed = ElementTree.fromstring((await server.send("GET /eureka/apps")).text)
+        shown = [each.text or "" for each in listed.iter("vipAddress")]
+        assert "team-a" in shown
+        assert "pay" not in [alias.strip() for each in shown for alias in each.split(",")]
+        assert "<instance>" not in (await server.send("GET /eureka/vips/pay")).text
+
+
+async def test_a_removal_is_hidden_from_a_token_that_lost_its_right() -> None:
+    async with guarded_agent({"eureka": registry_eureka}, selection=ALL_SERVICES) as server:
+        await server.register("n", "pay")
+        token = await server.token(service=":read", node=":read")
+        assert "PAY" in (await server.send("GET /eureka/apps", token)).text
+        await server.change(token, service="shop:read", node=":read")
+
+        async def is_hidden() -> bool:
+            return "PAY" not in (await server.send("GET /eureka/apps", token)).text
+
+        await until(is_hidden)
+        delta = (await server.send("GET /eureka/apps/delta", token)).raise_for_status()
+        assert "PAY" not in delta.text
+
+
+async def test_xml_declares_no_entity_in_any_encoding(agent: InProcessAgent) -> None:
+    text = '<!DOCTYPE a [<!ENTITY b "c">]>' + XML[XML.index("<instance>") :]
+    response = await agent.http.post("/eureka/apps/SHOP", content=text.encode("utf-16-le"))
+    assert response.status_code == 400
+
+
+async def test_an_xml_namespace_is_not_copied_into_each_name(agent: InProcessAgent) -> None:
+    text = XML.replace('class="java.util.HashMap"/>', 'xmlns="urn:x"><a>b</a></metadata>')
+    assert (await agent.http.post("/eureka/apps/SHOP", content=text)).status_code == 204
+    assert (await get(agent, "/eureka/apps/SHOP/host"))["metadata"] == {"a": "b"}
 
 
 async def test_the_audit_log_names_the_token_in_the_password(tmp_path: Path) -> None:
