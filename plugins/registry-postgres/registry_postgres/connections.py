@@ -8,19 +8,19 @@ request: that would make a commit visible before a synchronous standby has it.
 from __future__ import annotations
 
 import asyncio
-import ssl
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from registry.errors import RegistryError
-from registry.plugin_api import set_peer_rules, task_group
+from registry.plugin_api import task_group
 
 from . import statements
 from .problems import FAILURES, reason
 from .session import Primary, Session
-from .settings import VERIFYING_MODES, Address, Settings, parse_url
+from .settings import Address, Settings, parse_url
+from .tls import tls_choices
 
 #: The time limit for trying several hosts. It is shorter than the agent's own timeout, so that our
 #: error, which names each host, comes first.
@@ -52,7 +52,7 @@ class PrimaryPool:
     def __init__(self, settings: Settings, name: str) -> None:
         self._settings = settings
         self._name = name
-        self._tls = _tls(settings)
+        self._tls = tls_choices(settings)
         self._hosts = parse_url(settings.url).hosts
         #: The host in use, and the other ones that accepted writes when it was chosen.
         self.primary: Primary | None = None
@@ -214,19 +214,3 @@ class PrimaryPool:
             f"{newest.timeline} (stop it or make it a standby; if it is the right database, "
             "restart this server)"
         )
-
-
-def _tls(settings: Settings) -> ssl.SSLContext | str:
-    if settings.sslmode not in VERIFYING_MODES:
-        return settings.sslmode
-    files = f"ca_file {settings.ca_file}"
-    try:
-        context = set_peer_rules(ssl.create_default_context(cafile=settings.ca_file or None))
-        if settings.cert_file:
-            files = f"cert_file {settings.cert_file} with key_file {settings.key_file}"
-            # Pass an empty password, or OpenSSL would prompt on the terminal for an encrypted key.
-            context.load_cert_chain(settings.cert_file, settings.key_file, password="")
-    except OSError as error:
-        raise ValueError(f"cannot load {files}: {reason(error)}") from None
-    context.check_hostname = settings.sslmode == "verify-full"
-    return context

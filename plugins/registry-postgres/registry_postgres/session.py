@@ -7,8 +7,9 @@ unnamed, carries its settings, and leaves nothing behind. Both take one round tr
 
 from __future__ import annotations
 
-import ssl
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Self
 
 import asyncpg
@@ -19,6 +20,7 @@ from registry.errors import RegistryError
 
 from . import statements
 from .settings import Address, Settings, parse_url
+from .tls import Tls
 
 _NO_GUARD = "true"
 
@@ -64,18 +66,9 @@ class Session:
         self._prepared: dict[str, PreparedStatement] = {}
 
     @classmethod
-    async def open(cls, address: Address, settings: Settings, tls: ssl.SSLContext | str) -> Self:
+    async def open(cls, address: Address, settings: Settings, tls: Sequence[Tls]) -> Self:
         """Connect to a host, without writing anything. Refuses a standby."""
-        url = parse_url(settings.url)
-        connection = await asyncpg.connect(
-            host=address.host,
-            port=address.port,
-            user=url.user or None,
-            password=settings.password or url.password or None,
-            database=url.database or None,
-            ssl=tls,
-            statement_cache_size=0,
-        )
+        connection = await _connect(address, settings, tls)
         try:
             is_read_only, pid, started_us = await connection.fetchrow(statements.BACKEND)
             if is_read_only:
@@ -129,3 +122,25 @@ class Session:
 
     def close(self) -> None:
         self.connection.terminate()
+
+
+async def _connect(address: Address, settings: Settings, tls: Sequence[Tls]) -> asyncpg.Connection:
+    """Connect in the first of the ways in `tls` that the host accepts."""
+    url = parse_url(settings.url)
+    connect = partial(
+        asyncpg.connect,
+        host=address.host,
+        port=address.port,
+        user=url.user or None,
+        password=settings.password or url.password or None,
+        database=url.database or None,
+        statement_cache_size=0,
+    )
+    for choice in tls[:-1]:
+        try:
+            return await connect(ssl=choice)
+        except asyncpg.InvalidPasswordError:
+            raise
+        except (ConnectionError, asyncpg.InvalidAuthorizationSpecificationError):
+            pass  # the host has no TLS, or its pg_hba.conf allows this role only without TLS
+    return await connect(ssl=tls[-1])

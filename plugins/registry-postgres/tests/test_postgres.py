@@ -484,3 +484,20 @@ async def test_tls(opened: Open, tmp_path: Path) -> None:
         for setting in ("ca_file", "key_file"):
             with pytest.raises(ValueError, match=f"{setting} /absent: .*No such file"):
                 secure(**{setting: "/absent"})
+
+
+async def test_the_home_directory_need_not_be_readable(
+    opened: Open, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with LocalPostgres(tmp_path) as server:
+        # Unlike a missing permission, a name that is too long also stops root.
+        monkeypatch.setenv("HOME", "/" + "x" * 300)
+        required = f"{server.url}?sslmode=require"
+        assert await opened(url=server.url).claim("a", 600) == 1
+        with pytest.raises(RegistryError, match="rejected SSL"):
+            await opened(url=required).read(1)
+        serve_tls(server)
+        (server.data_dir / "pg_hba.conf").write_text("hostssl all all all scram-sha-256\n")
+        server.restart()
+        for url in (server.url, required):
+            assert await opened(url=url).claim("a", 600) == 1
