@@ -191,6 +191,15 @@ async def test_calls_leave_a_failed_leader(
         assert await log_on(etcd).read(1) == [b"1", b"2", b"3"]
 
 
+async def test_a_member_without_a_quorum_answers_no_read(tmp_path: Path, log_on: Opener) -> None:
+    """The other members may have newer entries, before this member misses its leader."""
+    with LocalEtcd(tmp_path, 2) as etcd:
+        log = await begin(log_on(etcd, endpoints=etcd.settings["endpoints"][:1]))
+        etcd.pause(1)
+        with pytest.raises((TimeoutError, EtcdError)):
+            await asyncio.wait_for(log.read(2), 0.5)
+
+
 async def test_a_member_without_a_leader_ends_the_wait(tmp_path: Path, log_on: Opener) -> None:
     with LocalEtcd(tmp_path, 2, arguments=["--election-timeout=500"]) as etcd:
         log = await begin(log_on(etcd, endpoints=etcd.settings["endpoints"][:1]))
