@@ -16,9 +16,9 @@ import random
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
+from importlib import import_module
 from typing import Any, TypeVar
 
-import dns.flags
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import PTR, RdataType
@@ -134,9 +134,8 @@ class Answerer:
         self.agent = agent
         self.rules = rules
         if rules.recursors:
-            from registry.features.dns import recursors  # imported here: it loads most of dnspython
-
-            recursors.load_transports()  # now, so that the first question need not wait
+            # It loads much of dnspython. Import it now, so that the first question need not wait.
+            import_module("registry.features.dns.recursors")
         #: The cached replies, by name in lower case, type and token.
         self._replies = Renderings[tuple[bytes, int, str], tuple[Reply, FromView]](REPLY_BYTES_MAX)
         extensions = agent.plugins.from_features(agent_hook, agent.config) if agent.plugins else []
@@ -257,22 +256,20 @@ class Answerer:
             return found or encode_error(request, Rcode.SERVFAIL, rules)
         from registry.features.dns import recursors
 
-        if (message := recursors.decode(request.packet)) is None:
-            return encode_error(request, Rcode.FORMERR, rules)
+        query = messages.encode_forwarded(request)
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
         forwarded = await self._recurse(
-            partial(recursors.forward, message, rules, over_tcp=request.over_tcp)
+            partial(recursors.forward, query, rules, over_tcp=request.over_tcp)
         )
         if forwarded is None:
             return encode_error(request, Rcode.SERVFAIL, rules)
-        is_denied = forwarded.rcode() == Rcode.NXDOMAIN and not forwarded.answer
+        is_denied = messages.is_denial(forwarded)
         if is_denied and (found := await self._resolve_unknown(request, rules)):
             return found
         if is_denied and any(domain.is_subdomain(request.domain_name) for domain in rules.domains):
             # Our domain is below this name, and NXDOMAIN would deny that it exists.
-            forwarded.set_rcode(Rcode.NOERROR)
-        forwarded.flags |= dns.flags.RA
-        return forwarded.to_wire(want_shuffle=False)
+            return messages.encode_relayed(request, forwarded, Rcode.NOERROR)
+        return messages.encode_relayed(request, forwarded, messages.rcode_of(forwarded))
 
     async def _resolve_unknown(self, request: DnsRequest, rules: Rules) -> bytes | None:
         """Look in the catalog for a name that no recursor knows. Return None if it is not there."""

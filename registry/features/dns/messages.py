@@ -53,6 +53,9 @@ SRV_RECORDS_MAX = 1024
 #: Size of the shortest record: a pointer for its name, and an IPv4 address.
 RECORD_BYTES_MIN = 16
 
+#: With these response codes, the remaining recursors are not tried.
+FINAL_RCODES = (Rcode.NOERROR, Rcode.NXDOMAIN)
+
 _HEADER = struct.Struct("!HHHHHH")
 _PAIR = struct.Struct("!HH")
 _SUBNET = struct.Struct("!HBB")
@@ -111,6 +114,9 @@ class Edns(msgspec.Struct, frozen=True, gc=False):
     version: int
     payload: int
     subnet: Subnet | None
+    #: The flags and the encoded options, which are passed on to recursors.
+    flags: int
+    options: bytes
 
 
 class DnsRequest(msgspec.Struct, frozen=True, gc=False):
@@ -129,6 +135,10 @@ class DnsRequest(msgspec.Struct, frozen=True, gc=False):
     @property
     def domain_name(self) -> dns.name.Name:
         return dns.name.from_wire(self.name, 0)[0]
+
+    @property
+    def question_section(self) -> bytes:
+        return self.packet[HEADER_BYTES : HEADER_BYTES + len(self.name) + _PAIR.size]
 
     def question(self, rules: Rules) -> Question:
         """Return the question for the resolver."""
@@ -187,7 +197,8 @@ def _read_edns(packet: bytes, at: int, authority: int, additional: int) -> Edns 
         if rdtype == OPT:
             if edns or number < authority or not is_root:  # RFC 6891, 6.1.1
                 raise ValueError("misplaced OPT record")
-            edns = Edns(flags >> 16 & 0xFF, payload, _read_subnet(packet[start:at]))
+            options = packet[start:at]
+            edns = Edns(flags >> 16 & 0xFF, payload, _read_subnet(options), flags & 0xFFFF, options)
     return edns
 
 
@@ -236,6 +247,59 @@ def encode_reply(request: DnsRequest, reply: Reply, rules: Rules) -> bytes:
     # Over TCP there is no retry, and a resolver may discard an answer that has the TC flag.
     is_flagged &= rules.truncate or not (request.over_tcp and reply.are_instances)
     return response.encode(_AA | _TC if is_flagged else _AA)
+
+
+def encode_forwarded(request: DnsRequest) -> bytes:
+    """Return the query for a recursor, with the id 0: only the question and its OPT record."""
+    _, flags = _PAIR.unpack_from(request.packet)
+    opt = b""
+    if edns := request.edns:
+        payload = min(edns.payload, DATAGRAM_BYTES_MAX)
+        opt = b"\0" + RECORD_FIELDS.pack(OPT, payload, edns.flags, len(edns.options)) + edns.options
+    return _HEADER.pack(0, flags, 1, 0, 0, bool(opt)) + request.question_section + opt
+
+
+def encode_relayed(request: DnsRequest, response: bytes, rcode: int) -> bytes:
+    """Return a recursor's response for the client, with the response code `rcode`.
+
+    The records are copied as bytes. If they exceed the client's size, they are all dropped and the
+    TC flag makes the client retry over TCP.
+    """
+    _, flags = _PAIR.unpack_from(response)
+    number, _ = _PAIR.unpack_from(request.packet)
+    flags = flags & ~0x0F | _RA | rcode
+    if len(response) > request.bytes_max:
+        return _HEADER.pack(number, flags | _TC, 1, 0, 0, 0) + request.question_section
+    return _PAIR.pack(number, flags) + response[_PAIR.size :]
+
+
+def is_response_to(query: bytes, packet: bytes) -> bool:
+    """Whether a packet is a response with the id and the question of our query (RFC 5452, 9.1)."""
+    if len(packet) < HEADER_BYTES or packet[:2] != query[:2]:
+        return False
+    _, flags, questions, *_ = _HEADER.unpack_from(packet)
+    if not flags & _QR:
+        return False
+    if not questions:  # some servers leave the question out when they refuse it
+        return rcode_of(packet) not in FINAL_RCODES
+    end = _name_end(query, HEADER_BYTES, may_point=False)
+    has_name = packet[HEADER_BYTES:end].lower() == query[HEADER_BYTES:end].lower()
+    fields = slice(end, end + _PAIR.size)
+    return questions == 1 and has_name and packet[fields] == query[fields]
+
+
+def rcode_of(response: bytes) -> int:
+    return response[3] & 0x0F
+
+
+def is_truncated(response: bytes) -> bool:
+    return bool(_PAIR.unpack_from(response)[1] & _TC)
+
+
+def is_denial(response: bytes) -> bool:
+    """Whether a response says that the requested name itself does not exist."""
+    answers = _HEADER.unpack_from(response)[3]
+    return rcode_of(response) == Rcode.NXDOMAIN and not answers
 
 
 def records_max(request: DnsRequest, rules: Rules) -> int:
@@ -337,7 +401,7 @@ class _Response:
         flags |= _RA if self._rules.recursors else 0
         additional = len(self._additional) + bool(self._opt)
         header = _HEADER.pack(number, flags, 1, len(self.answers), len(self._authority), additional)
-        question = packet[HEADER_BYTES : HEADER_BYTES + len(self._request.name) + _PAIR.size]
+        question = self._request.question_section
         return b"".join(
             [header, question, *self.answers, *self._authority, *self._additional, self._opt]
         )

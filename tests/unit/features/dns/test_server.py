@@ -7,10 +7,11 @@ import logging
 import os
 import random
 import socket
+import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import dns.asyncquery
 import dns.exception
@@ -28,6 +29,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig, DnsConfig, Ports
 from registry.errors import ConfigError, NoLeader, WaitedTooLong
 from registry.features.dns import answering, server
+from registry.features.dns.messages import read_question
 from registry.features.dns.server import DnsServer, open_socket
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import Urgency
@@ -509,3 +511,93 @@ async def test_an_alias_is_resolved_by_a_recursor() -> None:
         "far.node.consul. 0 IN CNAME host.example.com.",
         "host.example.com. 30 IN A 192.0.2.1",
     ]
+
+
+def response_to(query: bytes, records: list[bytes]) -> bytes:
+    """Return a response with these encoded answers."""
+    question = query[12 : query.index(b"\0", 12) + 5]
+    return (
+        query[:2] + struct.pack("!5H", 0x8180, 1, len(records), 0, 0) + question + b"".join(records)
+    )
+
+
+def addresses(count: int) -> list[bytes]:
+    return [struct.pack("!HHHIHI", 0xC00C, 1, 1, 5, 4, number) for number in range(count)]
+
+
+@asynccontextmanager
+async def scripted_recursor(respond: Callable[[bytes], list[bytes]]) -> AsyncIterator[AgentConfig]:
+    """Serve UDP and TCP with the packets that `respond` returns. Yield an agent's settings."""
+    loop = asyncio.get_running_loop()
+
+    def on_datagram() -> None:
+        query, client = datagrams.recvfrom(4096)
+        for packet in respond(query):
+            datagrams.sendto(packet, client)
+
+    async def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        query = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+        writer.writelines(len(each).to_bytes(2) + each for each in respond(query))
+        writer.close()
+
+    async with await asyncio.start_server(on_connection, HOST, 0) as listener:
+        port = listener.sockets[0].getsockname()[1]
+        with open_socket(ListenAddress(HOST, port), socket.SOCK_DGRAM) as datagrams:
+            loop.add_reader(datagrams, on_datagram)
+            try:
+                yield AgentConfig(recursors=(f"{HOST}:{port}",))
+            finally:
+                loop.remove_reader(datagrams)
+
+
+async def test_forwarding_decodes_no_records(
+    over_tcp: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A caller chooses the records of both messages, and decoding them can take seconds."""
+    decode = Mock(wraps=dns.message.from_wire)
+    monkeypatch.setattr(dns.message, "from_wire", decode)
+    records = addresses(4000 if over_tcp else 20)
+    packet = dns.message.make_query("host.example.com", "A").to_wire()
+    async with scripted_recursor(lambda query: [response_to(query, records)]) as config:
+        answerer = answering.Answerer(make_facade(config=config))
+        response = await answerer.look_up(read_question(packet, (HOST, 1), over_tcp=over_tcp))
+    assert response == response_to(packet, records)
+    assert not decode.called
+
+
+@pytest.mark.parametrize(("count", "is_whole"), [(250, True), (260, False)])
+async def test_a_forwarded_datagram_has_the_usual_size_limit(count: int, is_whole: bool) -> None:
+    recursor = scripted_recursor(lambda query: [response_to(query, addresses(count))])
+    async with recursor as config, serving(make_facade(config=config)) as running:
+        answer = await ask(running.port, "host.example.com", use_edns=0, payload=65000)
+    assert sum(map(len, answer.answer)) == (count if is_whole else 0)
+    assert bool(answer.flags & dns.flags.TC) is not is_whole
+
+
+async def test_forged_responses_are_ignored() -> None:
+    def respond(query: bytes) -> list[bytes]:
+        forged = response_to(query, addresses(2))
+        other_id = bytes([forged[0] ^ 1]) + forged[1:]
+        other_name = forged.replace(b"host", b"evil")
+        other_type = forged.replace(b"com\0\0\1", b"com\0\0\2")
+        no_question = forged[:4] + bytes(8)
+        true = response_to(query, addresses(1))
+        return [b"x", query, other_id, other_name, other_type, no_question, true]
+
+    async with scripted_recursor(respond) as config, serving(make_facade(config=config)) as running:
+        assert len((await ask(running.port, "host.example.com")).answer[0]) == 1
+
+
+async def test_a_truncated_response_about_an_alias_is_asked_for_again() -> None:
+    asked = list[bytes]()
+
+    def respond(query: bytes) -> list[bytes]:
+        asked.append(query)
+        truncated = query[:2] + b"\x83" + response_to(query, [])[3:]
+        return [response_to(query, addresses(2)) if asked[1:] else truncated]
+
+    backend = InstantBackend()
+    await backend.write(Register(node="far", address="host.example.com"))
+    recursor = scripted_recursor(respond)
+    async with recursor as config, serving(make_facade(backend=backend, config=config)) as running:
+        assert list(map(len, (await ask(running.port, "far.node.consul")).answer)) == [1, 2]
