@@ -57,6 +57,7 @@ from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import Budget, Urgency, current_caller
+from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
 from registry.values.text.durations import MILLISECOND, format_duration
@@ -121,6 +122,7 @@ class Answerer:
         self._rng = random.Random()
         self._log_limiter = LogLimiter(period_s=1.0)
         self._recursing = Budget(RECURSING_MAX, "questions to recursors")
+        self._forwarding = SingleFlight()
         agent.metrics.declare(["dns.stale_queries"])
         agent.metrics.declare((), ["dns.domain_query", "dns.ptr_query"], node=agent.node_name)
         self.configure(agent)
@@ -257,10 +259,12 @@ class Answerer:
         from registry.features.dns import recursors
 
         query = messages.encode_forwarded(request)
+        forward = partial(recursors.forward, query, rules, over_tcp=request.over_tcp)
+        # Equal questions share one exchange. This also ends a loop: if a recursor sends our
+        # question back to us, it is not forwarded again.
+        key = query, request.over_tcp, rules.recursors
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
-        forwarded = await self._recurse(
-            partial(recursors.forward, query, rules, over_tcp=request.over_tcp)
-        )
+        forwarded = await self._recurse(partial(self._forwarding.join, key, forward))
         if forwarded is None:
             return encode_error(request, Rcode.SERVFAIL, rules)
         is_denied = messages.is_denial(forwarded)

@@ -12,7 +12,7 @@ import random
 import secrets
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Any
 
 import dns.exception
@@ -39,6 +39,10 @@ _ALIAS_TYPES = (RdataType.CNAME, RdataType.A, RdataType.AAAA)
 
 #: EDNS size of our own questions, so that a response can hold several addresses.
 _PAYLOAD = 1232
+
+#: An unanswered datagram is sent again after this time, and then after twice as long each time.
+#: Many clients may be waiting for it, and one lost packet must not fail them all.
+RESEND_S = 0.4
 
 #: A recursor's address family and socket address.
 _Address = tuple[socket.AddressFamily, Any]
@@ -68,17 +72,25 @@ async def _receive(sock: socket.socket, size: int) -> bytes:
 
 async def _over_udp(query: bytes, address: _Address) -> bytes:
     """Ask from a new port. The socket is connected, so the kernel drops other senders' packets."""
-    loop = asyncio.get_running_loop()
     with socket.socket(address[0], socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
         sock.connect(address[1])
-        sock.send(query)
+        wait_s = RESEND_S
         while True:
-            # Read one byte more than the limit, so that a longer response is noticed.
-            packet = await loop.sock_recv(sock, DATAGRAM_BYTES_MAX + 1)
-            if is_response_to(query, packet):
-                return packet
-            await asyncio.sleep(0)  # let other tasks run: more forged packets may be waiting
+            sock.send(query)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    return await _receive_response(sock, query)
+            wait_s *= 2
+
+
+async def _receive_response(sock: socket.socket, query: bytes) -> bytes:
+    while True:
+        # Read one byte more than the limit, so that a longer response is noticed.
+        packet = await asyncio.get_running_loop().sock_recv(sock, DATAGRAM_BYTES_MAX + 1)
+        if is_response_to(query, packet):
+            return packet
+        await asyncio.sleep(0)  # let other tasks run: more forged packets may be waiting
 
 
 async def _over_either(query: bytes, address: _Address) -> bytes:

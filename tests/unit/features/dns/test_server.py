@@ -601,3 +601,32 @@ async def test_a_truncated_response_about_an_alias_is_asked_for_again() -> None:
     recursor = scripted_recursor(respond)
     async with recursor as config, serving(make_facade(backend=backend, config=config)) as running:
         assert list(map(len, (await ask(running.port, "far.node.consul")).answer)) == [1, 2]
+
+
+async def test_a_question_that_a_recursor_sends_back_is_not_forwarded_again(over_tcp: bool) -> None:
+    """The first recursor is the agent itself. Each round would ask the second recursor too."""
+    asked = list[bytes]()
+
+    def respond(query: bytes) -> list[bytes]:
+        asked.append(query)
+        return [response_to(query, addresses(1))]
+
+    async with scripted_recursor(respond) as config, serving(make_facade()) as running:
+        looping = recursing(f"{HOST}:{running.port}", *config.recursors)
+        running.configure(make_facade(config=looping))
+        for _ in range(2):
+            assert (await ask(running.port, "host.example.com", over_tcp=over_tcp)).answer
+        assert len(asked) == 2
+
+
+async def test_a_lost_question_to_a_recursor_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("registry.features.dns.recursors.RESEND_S", 0.01, raising=False)
+    asked = list[bytes]()
+
+    def respond(query: bytes) -> list[bytes]:
+        asked.append(query)
+        return [response_to(query, addresses(1))] if asked[1:] else []
+
+    async with scripted_recursor(respond) as config, serving(make_facade(config=config)) as running:
+        answers = await asyncio.gather(*(ask(running.port, "host.example.com") for _ in range(3)))
+    assert all(each.answer for each in answers)
