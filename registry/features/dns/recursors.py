@@ -31,6 +31,7 @@ from registry.features.dns.messages import (
 from registry.features.dns.records import AnswerRecord, Record, make_record, name_bytes
 from registry.features.dns.resolver import Reply
 from registry.features.dns.rules import Rules
+from registry.runtime.background import in_background
 from registry.runtime.shares import outgoing_slots
 
 logger = logging.getLogger("registry.agent.dns")
@@ -110,9 +111,16 @@ async def resolve_alias(name: Name, rdtype: int, rules: Rules) -> Reply:
     if (response := await _first_answer(query.to_wire(), rules, _over_either)) is None:
         return Reply()
     try:
-        answer = dns.message.from_wire(response)
+        if len(response) <= _PAYLOAD:
+            return _reply_of(response)
+        # A response over TCP may have thousands of records.
+        return await in_background(lambda _: _reply_of(response))
     except dns.exception.DNSException:
         return Reply()
+
+
+def _reply_of(response: bytes) -> Reply:
+    answer = dns.message.from_wire(response)
     found = [AnswerRecord(each) for each in _records(answer.answer, _ALIAS_TYPES)]
     return Reply(found, _records(answer.authority, (RdataType.SOA,)), rcode=answer.rcode())
 

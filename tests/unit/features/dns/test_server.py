@@ -8,6 +8,7 @@ import os
 import random
 import socket
 import struct
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -630,3 +631,24 @@ async def test_a_lost_question_to_a_recursor_is_sent_again(monkeypatch: pytest.M
     async with scripted_recursor(respond) as config, serving(make_facade(config=config)) as running:
         answers = await asyncio.gather(*(ask(running.port, "host.example.com") for _ in range(3)))
     assert all(each.answer for each in answers)
+
+
+async def test_a_long_response_about_an_alias_is_not_decoded_on_the_event_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    threads = list[threading.Thread]()
+    from_wire = dns.message.from_wire
+
+    def decode(packet: bytes, *rest: Any, **options: Any) -> dns.message.Message:
+        if len(packet) > 2000:
+            threads.append(threading.current_thread())
+        return from_wire(packet, *rest, **options)
+
+    monkeypatch.setattr(dns.message, "from_wire", decode)
+    backend = InstantBackend()
+    await backend.write(Register(node="far", address="host.example.com"))
+    recursor = scripted_recursor(lambda query: [response_to(query, addresses(200))])
+    async with recursor as config, serving(make_facade(backend=backend, config=config)) as running:
+        assert len((await ask(running.port, "far.node.consul")).answer) == 2
+    assert threads
+    assert threading.current_thread() not in threads
