@@ -30,6 +30,7 @@ from registry.calls.state import CommandCall, QueryCall
 from registry.errors import PermissionDenied
 from registry.features.queries.state import ExecuteQuery
 from registry.hooks import KvValidator, KvWrite, hookimpl
+from registry.http.endpoints import stream
 from registry.server import long_reads
 from registry.server.acl import authorizer
 from registry.server.digests import calls as digests
@@ -275,6 +276,31 @@ async def test_a_stream_follows_the_permissions_of_its_token(server: Guarded) ->
         of_root.cancel()
         await server.ok(f"DELETE acl/token/{issued.accessor}")
     assert "acl not found" in seen[issued.secret][-1]
+
+
+async def test_streams_share_no_read_between_tokens(
+    server: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Without pauses, both streams are blocked again before the write arrives.
+    monkeypatch.setattr(stream, "MERGED_S", 0)
+    monkeypatch.setattr(stream, "PAUSE_FACTOR", 0)
+    tokens = [ROOT, await server.token(**MOST)]
+    seen: dict[str, list[str]] = {token: [] for token in tokens}
+
+    async def follow(token: str) -> None:
+        asked = {"topic": "service:open-web", "token": token, "index": "now"}
+        async with server.agent.http.stream("GET", "/v1/stream", params=asked) as answer:
+            async for line in answer.aiter_lines():
+                seen[token].append(line)
+                if "open-node" in line:
+                    return
+
+    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
+        for token in tokens:
+            group.create_task(follow(token))
+        await until(lambda: all(seen.values()))
+        await server.register("open-node", "open-web", NodeMeta={"changed": "yes"})
+    assert ["Covert-node" in "".join(seen[token]) for token in tokens] == [True, False]
 
 
 async def test_a_restored_snapshot_brings_its_own_tokens(server: Guarded) -> None:
