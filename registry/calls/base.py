@@ -27,7 +27,7 @@ def decode(raw: bytes, kind: type[T]) -> T:
     """Decode a message. Raises `RemoteProtocolError` if it is malformed."""
     try:
         return msgspec.msgpack.decode(raw, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         name = getattr(kind, "__name__", kind)
         raise RemoteProtocolError(f"not a {name}: {error}") from error
 

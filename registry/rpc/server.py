@@ -77,6 +77,9 @@ DRAIN_S = 0.5
 #: Log each refused host once per period, and at most `REFUSAL_LINES_MAX` hosts.
 REFUSAL_LINES_MAX, REFUSAL_PERIOD_S = 1000, 3600.0
 
+#: A caller may be able to repeat a bug. Log each once a minute, and at most this many.
+_BUG_LINES_MAX = 10
+
 #: How often we ping a caller while its large frame arrives. The caller's own pings are queued
 #: behind that frame, so without ours it would hear nothing and think that we are dead.
 _ARRIVING_PING_S = 0.25
@@ -148,7 +151,8 @@ class RpcServer:
         #: Server id -> IP address and separate call budget, for each verified server.
         self._reserves: dict[str, tuple[str, CallBudget]] = {}
         #: Hosts that were already logged as refused, each with the reason.
-        self._refusal_log_limiter = LogLimiter(REFUSAL_LINES_MAX, REFUSAL_PERIOD_S)
+        self.refusal_log_limiter = LogLimiter(REFUSAL_LINES_MAX, REFUSAL_PERIOD_S)
+        self.bug_log_limiter = LogLimiter(_BUG_LINES_MAX)
         self._find_protocol = find_protocol
         self.foreign = ForeignCallers(self.settings, self.security, self.log_refusal)
         self.end_reason = ""
@@ -329,7 +333,7 @@ class RpcServer:
 
     def log_refusal(self, host: str, reason: str) -> None:
         """Log a refused caller once per host and reason: agents call several times a second."""
-        if self._refusal_log_limiter.admits((host, reason)):
+        if self.refusal_log_limiter.admits((host, reason)):
             logger.warning("%s: peer=%s", reason, host)
 
     def remove_session(self, session: _Session, address: str) -> None:
@@ -550,7 +554,8 @@ class _Session(asyncio.Protocol):
         if reason:
             # A stopping server refuses every peer, again and again. That deserves no warning.
             level = logging.DEBUG if self._server.end_reason else logging.WARNING
-            logger.log(level, "peer refused: peer=%s reason=%s", self.host, reason)
+            if self._server.refusal_log_limiter.admits((self.host, reason)):
+                logger.log(level, "peer refused: peer=%s reason=%s", self.host, reason)
             self._refuse(reason)
         elif hello.nonce and self._server.identify is not None:
             self._identifying = self._server.spawn(self._identify(caller, self._server.identify))
@@ -672,10 +677,11 @@ class _Session(asyncio.Protocol):
             self._stream.fail(request.id, fault_of(error_for_caller(error)))
         except Exception as error:
             # Catch everything: a bug must fail only this request.
-            logger.exception("request failed: peer=%s method=%s", self.host, request.method)
+            name = type(error).__name__
+            if self._server.bug_log_limiter.admits((request.method, name)):
+                logger.exception("request failed: peer=%s method=%s", self.host, request.method)
             self._server.count("rpc.request_error")
             node = self._server.hello.node
-            name = type(error).__name__
             bug = RegistryError(f"internal error: {name}; the log of {node} has details")
             self._stream.fail(request.id, fault_of(bug))
         else:

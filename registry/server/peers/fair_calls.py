@@ -88,6 +88,6 @@ def classify(method: str, body: bytes) -> tuple[Urgency, str]:
                 method = decode(read.query, _Tagged).type
         elif method == WRITE and is_small:
             method = decode(decode(body, WriteCall).command, _Tagged).type
-    except (RemoteProtocolError, RecursionError):
+    except RemoteProtocolError:
         return Urgency.USUAL, ""  # malformed: the handler will report it
     return Urgency.VITAL if is_small and method in VITAL else Urgency.USUAL, method

@@ -440,6 +440,36 @@ async def test_a_client_of_another_datacenter_is_refused(address: str) -> None:
         await dial(address, Hello("dc2", "client"))
 
 
+async def test_a_refused_peer_cannot_fill_the_log(
+    handlers: Handlers, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.rpc.server.REFUSAL_LINES_MAX", 3)
+    server, address = make_server(handlers)
+    async with running(server):
+        for datacenter in "aaabcdef":
+            with pytest.raises(Unreachable):
+                await dial(address, Hello(datacenter, "client"))
+    assert caplog.text.count("not 'a'") == 1
+    assert caplog.text.count("peer refused") == 3
+
+
+async def test_a_bug_that_a_caller_repeats_cannot_fill_the_log(
+    handlers: Handlers, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def fail(caller: Caller, body: bytes) -> bytes:
+        raise KeyError(body)
+
+    server, address = make_server(handlers)
+    server.serve({"faulty": fail})
+    async with running(server):
+        connection = await dial(address, Hello("dc1", "client"))
+        for body in (b"a", b"b", b"c"):
+            with pytest.raises(RegistryError, match="internal error: KeyError"):
+                await connection.call("faulty", body)
+        connection.close()
+    assert caplog.text.count("request failed") == 1
+
+
 @pytest.mark.parametrize(
     ("reason", "level"), [("", logging.WARNING), ("leaving", logging.DEBUG)], ids=["up", "ending"]
 )
