@@ -28,6 +28,7 @@ import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 from registry.agent.protocols import Backend
@@ -93,6 +94,19 @@ _MOVES_PER_S = 1000
 
 class _ServerSwitched(Exception):
     """Signals that the agent has switched servers, so a blocking read must be sent again."""
+
+
+class _RelayedBackend(RemoteBackend):
+    """Sends all messages of one call through one server. The other datacenter keeps the rest of a
+    long answer only for that server's connection."""
+
+    def __init__(self, datacenter: str, client: ClientBackend) -> None:
+        super().__init__(datacenter, client.ask)
+        self._client = client
+
+    async def ask(self, call: Call[T], token: str = "") -> T:
+        relay = partial(self._client.ask, last_server=[])
+        return await RemoteBackend(self._datacenter, relay).ask(call, token)
 
 
 class ClientBackend:
@@ -254,15 +268,20 @@ class ClientBackend:
 
     def path(self, name: str) -> Backend:
         """Return a backend for a datacenter. Its calls raise `NoPath` if `name` is unknown."""
-        return RemoteBackend(name, self.ask)
+        return _RelayedBackend(name, self)
 
     async def known(self) -> list[DatacenterServers]:
         return await self.ask(DatacentersCall())
 
     # Asking servers
 
-    async def ask(self, call: Call[T], token: str = "") -> T:
-        """Send a call to a server, with retries, and return the answer."""
+    async def ask(
+        self, call: Call[T], token: str = "", *, last_server: list[str] | None = None
+    ) -> T:
+        """Send a call to a server, with retries, and return the answer.
+
+        Calls that share the list `last_server` stay with one server, as long as it answers.
+        """
         self._count("client.rpc")
         try:
             self.limit.take()
@@ -273,15 +292,18 @@ class ClientBackend:
         hold = Hold(self._hold_timeout_s, self._random, lambda: refusal or self._pool.no_leader())
         limit_s = call.takes_s + self._hold_timeout_s + _NETWORK_S
         failed = refusals = 0
+        first_choice = list(last_server or ())
         while True:
             changed = self._changed
-            server = self.servers.current
+            server = first_choice.pop() if first_choice else self.servers.current
             if server is None or failed >= len(self.servers):
                 if server is None:
                     self._count("client.rpc.failed")
                 await hold.spend(changed.wait(), at_most_s=self._retry_in_s() if server else None)
                 failed = 0
                 continue
+            if last_server is not None:
+                last_server[:] = [server]
             try:
                 if (connection := self._pool.open_connection(server)) is None:
                     connection = await hold.spend(self._pool.connect(server))

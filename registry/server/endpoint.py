@@ -42,6 +42,10 @@ from registry.values.sizes import limits
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4
 
+#: A dump is closed if its next piece is not requested within this time. The client of a relayed
+#: dump may be dead, while the connection from the relaying server stays open.
+DUMP_IDLE_S = 60.0
+
 #: Messages up to this size need no check or pacing: they decode in about a millisecond.
 _SMALL_BYTES = 4096
 
@@ -97,20 +101,25 @@ def _refuse_extension(code: int, data: bytes) -> NoReturn:
 class _OpenDump:
     """A state dump that threads read piece by piece. Closing is deferred while a read runs."""
 
-    def __init__(self, dump: StateDump) -> None:
+    def __init__(self, dump: StateDump, on_idle: Callable[[], None]) -> None:
         self._dump = dump
         self._reading: asyncio.Future[bytes] | None = None
+        self._start_timer = partial(asyncio.get_running_loop().call_later, DUMP_IDLE_S, on_idle)
+        self._timer = self._start_timer()
 
     async def next(self) -> bytes:
         """The next piece; empty at the end."""
         if self._reading is not None and not self._reading.done():
             raise RemoteProtocolError("one piece of a snapshot at a time")
+        self._timer.cancel()
+        self._timer = self._start_timer()
         loop = asyncio.get_running_loop()
         self._reading = loop.run_in_executor(None, next, self._dump.chunks, b"")
         # Shielded, because the thread continues even if the caller is cancelled.
         return await shielded(self._reading)
 
     def close(self) -> None:
+        self._timer.cancel()
         if self._reading is None or self._reading.done():
             self._dump.close()
         else:
@@ -240,7 +249,7 @@ class ServerCalls:
             self._dumps[caller] = {}
             caller.on_end.append(lambda: self._forget(caller))
         handle = new_handle()
-        self._dumps[caller][handle] = _OpenDump(dump)
+        self._dumps[caller][handle] = _OpenDump(dump, partial(self._close_dump, caller, handle))
         return encode(DumpOpened(handle, dump.index, dump.term))
 
     async def next_of_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
@@ -251,11 +260,13 @@ class ServerCalls:
         return await dump.next()
 
     async def close_dump(self, caller: Caller, body: bytes, token: str = "") -> bytes:
-        handle = decode(body, DumpHandle).handle
+        self._close_dump(caller, decode(body, DumpHandle).handle)
+        return b""
+
+    def _close_dump(self, caller: Caller, handle: int) -> None:
         dump = self._dumps.get(caller, {}).pop(handle, None)
         if dump is not None:
             dump.close()
-        return b""
 
     def _forget(self, caller: Caller) -> None:
         for dump in self._dumps.pop(caller, {}).values():

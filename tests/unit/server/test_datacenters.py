@@ -19,6 +19,7 @@ from registry.calls.state import READ, READ_ON, WRITE, QueryCall, WriteCall
 from registry.errors import NoLeader, NoPath, OutcomeUnknown, ServerTooOld, Unavailable
 from registry.rpc.server import Caller, RpcHandler
 from registry.server.datacenters import DatacenterClients, nearest_first
+from registry.server.endpoint import DUMPS_MAX
 from registry.state.base import ReadOptions
 from registry.state.catalog.coordinates import NodeCoordinate
 from registry.state.key_listings import KvList
@@ -154,6 +155,56 @@ async def test_a_long_answer_fails_if_a_part_was_lost(
         with pytest.raises(OutcomeUnknown):
             await (there.ask(listing, "") if lost == READ_ON else there.ask(DumpCall(), ""))
         assert len((await there.ask(listing, "")).value) == len(keys)
+
+
+@pytest.mark.parametrize("first", [READ, DumpCall.method])
+async def test_a_long_answer_survives_that_the_agent_changes_its_server(
+    first: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(KvList, "is_slow", True)
+    async with (
+        cluster_of(1) as remote,
+        cluster_of(2) as local,
+        ways(*all_of(remote)) as one,
+        ways(*all_of(remote)) as other,
+        client_of(local.addresses) as client,
+    ):
+        keys = [b"%04d" % number for number in range(40)]
+        server = (await remote.leader()).server
+        await asyncio.gather(*(server.write(KvSet(key=key, value=bytes(40_000))) for key in keys))
+
+        async def relay(
+            datacenters: DatacenterClients, instead: str, caller: Caller, body: bytes
+        ) -> bytes:
+            client.servers.prefer(instead)
+            return await datacenters.relay(RelayCall.from_body(body))
+
+        for member, way, instead in zip(
+            local.members, (one, other), reversed(local.addresses), strict=True
+        ):
+            member.network.rpc.handlers[RelayCall.method] = partial(relay, way, instead)
+        there = client.path(DATACENTER)
+        if first == READ:
+            assert len((await there.read(KvList(prefix=b""), ReadOptions())).value) == len(keys)
+        else:
+            with await there.ask(DumpCall()) as dump:
+                assert sum(map(len, dump.chunks)) > 40 * 40_000
+
+
+async def test_dumps_that_their_clients_have_abandoned_are_closed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with cluster_of(1) as cluster, ways(*all_of(cluster)) as datacenters:
+        await cluster.leader()
+        with monkeypatch.context() as patch:
+            patch.setattr("registry.server.endpoint.DUMP_IDLE_S", 0.0, raising=False)
+            for _ in range(DUMPS_MAX):
+                opening = RelayCall(DATACENTER, DumpCall.method, DumpCall().body(), True)
+                await datacenters.relay(opening)
+        there = datacenters.path(DATACENTER)
+        assert there is not None
+        with await there.ask(DumpCall()) as dump:
+            assert b"".join(dump.chunks)
 
 
 async def test_a_server_without_a_leader_is_not_asked_again() -> None:
