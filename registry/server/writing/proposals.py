@@ -35,6 +35,7 @@ from registry.state.freeze import FROZEN, SetFreeze
 from registry.state.level import OLDEST_LEVEL, UNFINISHED_UPGRADE, needed_level
 from registry.state.limits import (
     USUAL_ENTRY_BYTES,
+    validate_node_work,
     validate_size_without_values,
 )
 from registry.state.machine import StateMachine, encode_command
@@ -49,6 +50,7 @@ T = TypeVar("T")
 Observer = Callable[[Any, asyncio.Future[Any]], None]
 
 _NODE_COMMANDS: Final = (Register, Deregister)
+_NODE_WEIGHT: Final = 4
 
 
 class Proposer:
@@ -182,9 +184,12 @@ class Proposer:
         if len(data) > USUAL_ENTRY_BYTES:
             validate_size_without_values(command, len(data))
             self._consensus.validate_size(len(data))
+        validate_node_work(command, self._machine.reader)
         return data
 
     def _submit(self, command: Command[T], data: bytes, weight: int) -> Awaitable[T | Refused]:
+        if weight > _NODE_WEIGHT:  # its nodes may have grown while it waited for the budget
+            validate_node_work(command, self._machine.reader)
         applied = self._consensus.submit(data)
         observers = self._observers.get(type(command), ())
         for observe in observers:
@@ -199,4 +204,6 @@ def _weight(command: Command) -> int:
     """
     if isinstance(command, Txn):
         return 2 * len(command.operations) or 1
-    return 4 if isinstance(command, _NODE_COMMANDS) else 1
+    if isinstance(command, Register):
+        return max(_NODE_WEIGHT, 2 * sum(not each.service_id for each in command.checks))
+    return _NODE_WEIGHT if isinstance(command, Deregister) else 1

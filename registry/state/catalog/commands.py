@@ -434,6 +434,7 @@ def delete_node(tx: Transaction, name: str, *, spares_ttl: bool = False) -> None
         return
     for service in list(services_of_node(tx, name)):
         delete_service(tx, name, service.id)
+    NODE_CHECKS.delete(tx, fold(name))  # at once, or each removal would rewrite the rest
     for check in list(checks_of_node(tx, name)):
         _remove_check(tx, name, check.check_id)
     tx.drop_index(adjusted_index(name))

@@ -64,6 +64,9 @@ LIST: Final = Limit("list or map", 1024, "items")
 #: Limits the size of a service's tags multiplied by its number of checks, because the catalog
 #: copies the tags into each check.
 COPIED_TAGS: Final = Limit("tags of a service times its checks", 4 << 20, "bytes")
+#: For a write with several changes that each cost as much as their whole node: see
+#: `registry.state.limits.validate_node_work`. This many steps take about half a second.
+NODE_WORK: Final = Limit("node checks in one write times their node's size", 250_000, "steps")
 TRANSACTION: Final = Limit("transaction", 128, "operations")
 TOPICS: Final = Limit("stream", 100, "topics")
 SERVICES: Final = Limit("read or stream of many services", 500, "services")
