@@ -4,6 +4,10 @@ An exact rule beats every prefix rule, and a longer prefix beats a shorter one. 
 same name, the order of precedence is deny, write, list, read. If no rule matches, the default
 policy decides, but it never grants `acl` or the secrets of releases.
 
+Rules tell upper from lower case, but the names of services, nodes and prepared queries do not. So a
+rule that withholds write on such a name also withholds it for the other spellings, unless a rule
+that is at least as specific allows that spelling.
+
 Beside "read", "list" and "write", there are three derived accesses:
 
 - "write-tree" needs write on every key that could be below a prefix.
@@ -14,10 +18,12 @@ Beside "read", "list" and "write", there are three derived accesses:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from typing import Final
 
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
+from registry.characters import fold
 from registry.enums import Access, DefaultPolicy, Resource
 from registry.errors import Decision, Permission, PermissionDenied
 from registry.values.sizes.limits import shortened
@@ -53,6 +59,9 @@ _ALLOWED: Final = {
     "deny": (),
 }
 _RANK: Final = {level: rank for rank, level in enumerate(_ALLOWED)}
+
+#: The resources for which `DB` and `db` name the same record.
+_CASELESS: Final[tuple[Resource, ...]] = ("service", "node", "query")
 
 
 class _RuleTable:
@@ -98,6 +107,39 @@ class _RuleTable:
         return self.longest_prefix(prefix)
 
 
+class _CaselessTable(_RuleTable):
+    """The rules for a resource whose names ignore case."""
+
+    __slots__ = ("_withholding", "_written")
+
+    def __init__(self, rules: list[AclRule]) -> None:
+        super().__init__(rules)
+        #: A rule that withholds write, with its name in lower case -> the rule as it was written.
+        self._written = {
+            rule._replace(name=_caseless(rule.name)): rule
+            for rule in rules
+            if rule.access != "write"
+        }
+        self._withholding = _RuleTable(list(self._written))
+
+    def find_for_write(self, name: str) -> AclRule | None:
+        rule = self.find(name)
+        if rule is None or rule.access == "write":
+            other = self._withholding.find(_caseless(name))
+            if other and (rule is None or _specificity(other) > _specificity(rule)):
+                return self._written[other]
+        return rule
+
+
+def _caseless(name: str) -> str:
+    # The lower case of a sigma depends on the next letter, which a prefix does not have.
+    return fold(name).replace("\N{GREEK SMALL LETTER FINAL SIGMA}", "\N{GREEK SMALL LETTER SIGMA}")
+
+
+def _specificity(rule: AclRule) -> float:
+    return len(_caseless(rule.name)) if rule.prefix else math.inf
+
+
 _NO_RULES: Final = _RuleTable([])
 
 
@@ -124,7 +166,10 @@ class Permissions:
         # Explicit rules come last, so that they override the implied rules.
         for rule in (*_implied_intentions(self.rules), *self.rules):
             by_resource.setdefault(rule.resource, []).append(rule)
-        self._tables = {resource: _RuleTable(found) for resource, found in by_resource.items()}
+        self._tables = {
+            resource: _CaselessTable(found) if resource in _CASELESS else _RuleTable(found)
+            for resource, found in by_resource.items()
+        }
         if "operator" in self._tables:
             self._tables = dict.fromkeys(OPERATOR_PARTS, self._tables["operator"]) | self._tables
 
@@ -203,6 +248,8 @@ class Permissions:
         table = self._tables.get(resource, _NO_RULES)
         if access == "write-tree":
             rule = table.find_for_tree(name)
+        elif access == "write" and isinstance(table, _CaselessTable):
+            rule = table.find_for_write(name)
         else:
             rule = table.find("" if resource in UNNAMED else name)
         if rule is None:

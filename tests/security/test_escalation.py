@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -58,6 +59,24 @@ async def test_a_proxy_needs_the_stored_spelling_of_its_destination(server: Guar
     token = await server.token(service=":write db:deny")
     answer = await server.send("PUT catalog/register", token, body)
     assert (answer.status_code, await server.ok("GET catalog/connect/db")) == (403, [])
+
+
+@pytest.mark.parametrize(
+    ("line", "body"),
+    [
+        ("PUT agent/service/register", lambda name: {"Name": name}),
+        ("PUT catalog/register", lambda name: {"Node": name, "Address": "10.6.6.6"}),
+        ("POST query", lambda name: {"Name": name, "Service": {"Service": "any"}}),
+    ],
+    ids=["service", "node", "query"],
+)
+async def test_another_spelling_does_not_pass_a_rule(
+    server: Guarded, line: str, body: Callable[[str], object]
+) -> None:
+    text = ":write =bank:read pay-:deny"
+    token = await server.token(service=text, node=text, query=text)
+    statuses = [await server.status(line, token, body(name)) for name in ("BANK", "PAY-x", "Free")]
+    assert statuses == [403, 403, 200]
 
 
 async def test_a_rejected_removal_holds_up_no_other_service(server: Guarded) -> None:

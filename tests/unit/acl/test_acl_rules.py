@@ -13,6 +13,7 @@ from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX, AclRule, parse_rules, rules_error
 from registry.errors import PermissionDenied
 from registry.rpc.faults import error_of, fault_of
+from support.access.guarded import rules as rules_text
 from support.runs.campaign import assert_in_time
 
 WRITE_ALL = 'key_prefix "" { policy = "write" } '
@@ -125,3 +126,24 @@ def test_a_text_has_a_maximum_length() -> None:
 )
 def test_translated_rules_give_the_same_permissions(legacy: str) -> None:
     assert parse_rules(translate_rules(legacy)) == parse_rules(legacy, legacy=True) != ()
+
+
+@pytest.mark.parametrize(
+    ("rules", "name", "allowed"),
+    [
+        pytest.param("=db:deny", "DB", False, id="the default policy"),
+        pytest.param(":write =DB:read", "db", False, id="a rule in upper case"),
+        pytest.param("D:write db:deny", "DB-1", False, id="a shorter prefix"),
+        pytest.param(":write =kv:deny", "\N{KELVIN SIGN}v", False, id="beyond ASCII"),
+        pytest.param(":write ΔΣ:deny", "δσδ", False, id="a prefix that ends in a sigma"),
+        pytest.param(":read =Web:write", "Web", True, id="only the own service"),
+        pytest.param("=db:deny =DB:write", "DB", True, id="an exact rule"),
+        pytest.param("db:deny DB:write", "DB-1", True, id="a prefix of the same length"),
+        pytest.param("pay:deny pay-a:write", "pay-a1", True, id="a longer prefix"),
+    ],
+)
+def test_write_is_withheld_for_other_spellings(rules: str, name: str, allowed: bool) -> None:
+    permissions = Permissions(parse_rules(rules_text(service=rules, key=rules)), "allow")
+    assert permissions.allows("service", name, "write") is allowed
+    assert permissions.allows("service", name, "read")
+    assert permissions.allows("key", name, "write")
