@@ -47,6 +47,9 @@ class Revalidation:
         self._backend = backend
         self._held = held
         self._drop = drop
+        #: Digest -> a grant and its proof. A proof hashes all rules of its token, which takes too
+        #: long to repeat for thousands of tokens in each read.
+        self._proofs: dict[bytes, tuple[Grant, bytes]] = {}
         self.has_new_grants = asyncio.Event()
 
     async def run(self) -> None:
@@ -70,10 +73,16 @@ class Revalidation:
                 index = await self._check(held, seen)
             has_asked.set()
             await asyncio.sleep(PAUSE_S)
+        self._proofs.clear()
         has_asked.set()
 
+    def _proof(self, digest: bytes, grant: Grant) -> bytes:
+        known = self._proofs.get(digest)
+        return known[1] if known and known[0] == grant else proof_of(digest, grant)
+
     async def _check(self, held: dict[bytes, Grant], index: int) -> int:
-        proofs = tuple((grant.accessor, proof_of(digest, grant)) for digest, grant in held.items())
+        self._proofs = {each: (grant, self._proof(each, grant)) for each, grant in held.items()}
+        proofs = tuple((grant.accessor, proof) for grant, proof in self._proofs.values())
         options = ReadOptions(min_index=index, wait_ms=_WAIT_S * 1000)
         found = await self._backend.read(OutdatedGrants(proofs=proofs), options, "")
         if found.value:
