@@ -139,7 +139,9 @@ async def test_foreign_records_cannot_be_taken_over(
     server: Guarded, attack: dict[str, Any]
 ) -> None:
     body = {"Node": "open-node", "Address": "10.0.0.1", **attack}
-    answer = await server.send("PUT catalog/register", await server.token(**MOST), body)
+    # The rules allow the spelling of the request, so only the stored spelling can deny it.
+    token = await server.token(**{kind: f"{text} covert:write" for kind, text in MOST.items()})
+    answer = await server.send("PUT catalog/register", token, body)
     assert answer.status_code == 403
     assert "Covert" not in f"{answer.text} {answer.headers}"
 

@@ -56,7 +56,7 @@ async def test_a_service_cannot_add_the_gossip_check(
 async def test_a_proxy_needs_the_stored_spelling_of_its_destination(server: Guarded) -> None:
     proxy = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "DB"}}
     body = {"Node": "external", "SkipNodeUpdate": True, "Service": {"Service": "p", **proxy}}
-    token = await server.token(service=":write db:deny")
+    token = await server.token(service=":write db:deny DB:write")
     answer = await server.send("PUT catalog/register", token, body)
     assert (answer.status_code, await server.ok("GET catalog/connect/db")) == (403, [])
 
@@ -66,9 +66,10 @@ async def test_a_proxy_needs_the_stored_spelling_of_its_destination(server: Guar
     [
         ("PUT agent/service/register", lambda name: {"Name": name}),
         ("PUT catalog/register", lambda name: {"Node": name, "Address": "10.6.6.6"}),
+        ("PUT drains?force", lambda name: {"Service": name}),
         ("POST query", lambda name: {"Name": name, "Service": {"Service": "any"}}),
     ],
-    ids=["service", "node", "query"],
+    ids=["service", "node", "drain", "query"],
 )
 async def test_another_spelling_does_not_pass_a_rule(
     server: Guarded, line: str, body: Callable[[str], object]
