@@ -261,7 +261,7 @@ class Answerer:
         query = messages.encode_forwarded(request)
         forward = partial(recursors.forward, query, rules, over_tcp=request.over_tcp)
         # Equal questions share one exchange. This also ends a loop: if a recursor sends our
-        # question back to us, it is not forwarded again.
+        # question back to us while the exchange is open, it is not forwarded again.
         key = query, request.over_tcp, rules.recursors
         # `LIMIT_S` does not apply here: each recursor has its own time limit.
         forwarded = await self._recurse(partial(self._forwarding.join, key, forward))

@@ -31,7 +31,7 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
 
     `kind` selects the names of nodes ("node"), or the reverse names of addresses ("address").
 
-    The query scans a table, but only negative answers need it.
+    The query scans a table. `NameFilter` avoids the scan if no such name exists.
     """
 
     kind: OpenEnum[Literal["node", "address"]]

@@ -22,7 +22,11 @@ def registry_state() -> list[ModuleType]:
 def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.dns.metrics import METRICS
 
-    return AgentExtension(metrics=METRICS)
+    if not config.server:
+        return AgentExtension(metrics=METRICS)
+    from registry.features.dns.name_filter import NameFilter
+
+    return AgentExtension(metrics=METRICS, query_caches=[NameFilter])
 
 
 @http_hook
