@@ -2,22 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import posixpath
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from logging import Logger
 from typing import Any, Final
 
+import msgspec
 from starlette.requests import Request
 
+from registry.errors import NotFound, PermissionDenied
 from registry.hooks import PluginContext
+from registry.plugin_api import Api, Permissions
 
 from .ciphers import MARK
 from .settings import Settings
+from .sources import Source
 
 #: The most encrypted values in one answer. It bounds the time that a request can spend on RSA.
 VALUES_MAX: Final = 1000
 #: Spring's server gives this value to `invalid.NAME` if it cannot decrypt `NAME`.
 UNAVAILABLE: Final = "<n/a>"
+
+#: The longest name of an application that can have files.
+_NAME_MAX: Final = 128
 
 
 class Decrypter:
@@ -53,6 +62,8 @@ class Decrypter:
             denial = "it belongs to another datacenter; ask an agent there"
         elif not may_read:
             denial = "the token lacks read-secret on the application and its profiles"
+        elif other := await _denied_other_name(request.state.api, permissions, app, profiles):
+            denial = f"{other} has the same file, and the token lacks read-secret on {other}"
         return cls(
             context.settings,
             repository,
@@ -85,6 +96,45 @@ class Decrypter:
         else:
             return plain
         return None
+
+
+async def _denied_other_name(
+    api: Api, permissions: Permissions, app: str, profiles: Sequence[str]
+) -> str:
+    """Return an application that has one of the same files, but whose secrets are denied; or "".
+
+    For example, `shop-prod.yml` belongs to both `shop` and `shop-prod`, unless the manifest lists
+    `shop-prod`. Only a token whose rule for secrets covers both names is held to its `deny` rules.
+    """
+    for stem in app, *(f"{app}-{each}" for each in profiles):
+        for name, profile in _readings(stem):
+            part = f"profile/{profile}" if profile else "default"
+            if (
+                name != app
+                and permissions.hides_some("secret", f"config/{name}/{part}/".encode())
+                and permissions.allows("key", f"config/{min(name, app)}", "read-secret")
+                and stem in await _stems(api, name, profile)
+            ):
+                return name
+    return ""
+
+
+def _readings(stem: str) -> Iterator[tuple[str, str]]:
+    """Yield each application and profile that a file with this stem can stand for."""
+    if len(stem) <= _NAME_MAX:
+        yield stem, ""
+    for at in range(1, min(len(stem), _NAME_MAX + 1)):
+        if stem[at] == "-":
+            yield stem[:at], stem[at + 1 :]
+
+
+async def _stems(api: Api, app: str, profile: str) -> set[str]:
+    # If the token may not even read `app`, the servers have already applied that rule.
+    with suppress(NotFound, PermissionDenied):
+        found = await api.configurations.get(app, [profile], format="spring-sources", masked=True)
+        sources = msgspec.json.decode(found.body, type=list[Source])
+        return {posixpath.splitext(posixpath.basename(each.path))[0] for each in sources}
+    return set()
 
 
 @lru_cache(maxsize=1024)

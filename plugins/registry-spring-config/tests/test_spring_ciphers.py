@@ -206,3 +206,27 @@ def test_a_bad_key_is_refused(
     with pytest.raises(msgspec.ValidationError, match=error) as raised:
         msgspec.convert({"keys": {"shop": {"file": str(tmp_path / "key"), **fields}}}, Settings)
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("denied", "path", "applications", "is_allowed"),
+    [
+        ("shop", "shop-prod/default", "[shop*]", False),
+        ("shop-prod", "shop/prod", "[shop*]", False),
+        ("shop", "shop-prod/default", "[shop, shop-prod]", True),
+        ("shop-admin", "shop/prod", "[shop*]", True),
+    ],
+)
+async def test_denied_secrets_are_not_decrypted_under_a_files_other_name(
+    agent: Guarded, denied: str, path: str, applications: str, is_allowed: bool
+) -> None:
+    files = {
+        "application.yml": "a: 1",
+        "shop-prod.yml": f"password: '{VALUE}'",
+        "registry.yaml": f"applications: {applications}",
+    }
+    await agent.ok("PUT release/apply", body={"Files": files, "Repository": "shop"})
+    denial = f'key_prefix "config/{denied}/" {{ policy = "read", secrets = "deny" }}'
+    token = (await agent.issue(secrets_rule(""), denial)).secret
+    assert await values(agent, path) == {"password": PLAIN}
+    assert (PLAIN in str(await values(agent, path, token))) == is_allowed

@@ -14,6 +14,7 @@ from registry.features.appconfig.releases.queries import shown_time
 from registry.features.appconfig.rollouts.queries import is_approvable
 from registry.features.appconfig.rollouts.queueing import queued_rollouts
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
+from registry.features.appconfig.store.ambiguity import validate_other_names
 from registry.features.appconfig.store.current import (
     Current,
     current_of,
@@ -173,7 +174,10 @@ class GetOverrides(Query[Case], tag="config-overrides", frozen=True, kw_only=Tru
         validate_reader(permissions, folder_of(self.app))
 
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Case]:
-        revision = shown_revision(permissions, revision_of(reader, current_of(reader, self.app)))
+        current = current_of(reader, self.app)
+        revision = shown_revision(permissions, revision_of(reader, current))
+        if revision.overrides:
+            validate_other_names(permissions, reader, current, [revision])
         needed = sorted(needed_objects(revision)) if revision.overrides else []
         objects = {each: packed_object(reader, each) for each in needed}
         return 0, Case(self.app, revision, revision, objects)

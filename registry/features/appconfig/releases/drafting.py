@@ -25,6 +25,7 @@ from registry.features.appconfig.releases.proposals import Assignment, Plan, Pro
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.fleet import profiles_in_use
 from registry.features.appconfig.rollouts.setbacks import last_setback, trials_in
+from registry.features.appconfig.store.ambiguity import may_read_revisions
 from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.current import (
     Current,
@@ -131,6 +132,11 @@ class Attempt:
             used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
         reported = used if len(used) <= comparing.REPORTED_MAX else []
         return replace(self.draft.case(draft.app, old, new, reader), reported=reported)
+
+    def may_show(self, draft: AppDraft, reader: Reader) -> bool:
+        """Whether the plan may show the application's files and values."""
+        revisions = draft.old, draft.base, draft.new or draft.old
+        return may_read_revisions(self.permissions, draft.current, revisions, reader)
 
     def validate_rollback_right(self, app: str) -> None:
         """Raise unless the token may roll this application back, and name it in the plan."""

@@ -163,7 +163,7 @@ class Judge:
             case = await attempt.read(attempt.draft.case, draft.app, new, new)
             draft.new = new = await in_sandbox(attempt.team, comparing.without_contained, case)
         case = await attempt.read(self._case, draft, new)
-        is_shown = may_read_folder(attempt.permissions, draft.app)
+        is_shown = await attempt.read(attempt.may_show, draft)
         room_bytes = self.room_bytes if is_shown else 0
         found = await in_sandbox(attempt.team, comparing.compare, case, room_bytes)
         if is_shown:

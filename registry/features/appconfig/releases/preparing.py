@@ -35,7 +35,6 @@ from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
 from registry.features.appconfig.store.revisions import Override
 from registry.features.appconfig.store.rights import (
     may_read_claims,
-    may_read_folder,
     name_of,
     person_of,
 )
@@ -231,7 +230,7 @@ def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> Non
     plan.has_changes = draft.has_changes
     if len(names := {each.current.repository for each in draft.apps.values()}) == 1:
         plan.repository = plan.repository or names.pop()
-    shown = [each for each in draft.apps.values() if may_read_folder(permissions, each.app)]
+    shown = [each for each in draft.apps.values() if attempt.may_show(each, reader)]
     pairs = [(it.old.content.digests, it.new.content.digests) for it in shown if it.new is not None]
     if draft.tree and may_read_claims(permissions, draft.old_tree.claims):
         pairs.append((digests_of(draft.old_tree), digests_of(draft.tree)))

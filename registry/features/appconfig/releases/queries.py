@@ -21,6 +21,7 @@ from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import carrier_of, get_rollout
+from registry.features.appconfig.store.ambiguity import may_read_revisions, validate_other_names
 from registry.features.appconfig.store.current import current_of, revision_of
 from registry.features.appconfig.store.objects import SECRET, get_tree, packed_object
 from registry.features.appconfig.store.releases import (
@@ -32,7 +33,7 @@ from registry.features.appconfig.store.releases import (
     release_topic,
     unknown_release,
 )
-from registry.features.appconfig.store.revisions import Profiles, Revision
+from registry.features.appconfig.store.revisions import EMPTY, Profiles, Revision
 from registry.features.appconfig.store.rights import (
     folder_of,
     may_approve,
@@ -202,10 +203,18 @@ class GetRelease(
         wanted = (self.app,) if self.app else release.applications
         apps = [app for app in wanted if may_read_folder(permissions, app)]
         new = {app: revision_as_of(reader, current_of(reader, app), self.number) for app in apps}
+        old = {app: self._earlier_revision(reader, app) for app in apps if self.is_compared}
+        for app in apps:
+            current = current_of(reader, app)
+            revisions = new[app], old.get(app, EMPTY)
+            if self.app:
+                validate_other_names(permissions, reader, current, revisions)
+            elif not may_read_revisions(permissions, current, revisions, reader):
+                del new[app]
+                old.pop(app, None)
         content = self._side(permissions, reader, new, release)
         earlier = Side()
         if self.is_compared:
-            old = {app: self._earlier_revision(reader, app) for app in apps}
             head = self._earlier_head(reader, release) if content.tree.files else None
             earlier = self._side(permissions, reader, old, head)
         parts = sorted(content.parts | earlier.parts)
@@ -215,7 +224,7 @@ class GetRelease(
             content=content,
             earlier=earlier,
             objects={it: packed_object(reader, it) for it in parts if not it.startswith(SECRET)},
-            is_partial=len(apps) < len(wanted) or lacks_tree,
+            is_partial=len(new) < len(wanted) or lacks_tree,
             reported={app: reported_profiles(reader, app) for app in earlier.revisions},
         )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Annotated, Final, NamedTuple
 
 import msgspec
@@ -12,7 +12,7 @@ from registry.acl.permissions import Permissions
 from registry.characters import is_printable
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.files.content import DEFAULT, digest_of
+from registry.features.appconfig.files.content import DEFAULT, File, digest_of
 from registry.features.appconfig.rollouts.storage import (
     TRIALS,
     Activity,
@@ -29,6 +29,7 @@ from registry.features.appconfig.serving.instances import (
 )
 from registry.features.appconfig.serving.named_files import find_named
 from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
+from registry.features.appconfig.store.ambiguity import other_name_error
 from registry.features.appconfig.store.current import (
     Current,
     current_of,
@@ -178,6 +179,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
         tried = get_rollout(reader, self.app, number) if is_canary and self.file else None
         found = self._find(permissions, reader, revision, (tried or current).files_number)
+        if error := other_name_error(permissions, reader, current, self._spring_files(revision)):
+            found = Served(status=403, problem=error)
         unused = UnusedProfiles(permissions, self.app, revision)
         warnings = () if found.problem else (unused.warning(self.profiles), found.warning)
         served = replace(
@@ -219,6 +222,17 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
             if not (self.is_loopback and is_on_other_host(reader, each, self.node))
         }
         return meant.pop() if len(meant) == 1 else 0
+
+    def _spring_files(self, revision: Revision) -> Iterator[File]:
+        """Yield the files that the answer is made of, if the repository has Spring's layout."""
+        content = revision.content
+        if not content.prefers_first_file:
+            return
+        if not self.file:
+            active = content.positions(self.profiles)
+            yield from (each for each in content.files if each.profile in active)
+        elif found := find_named(content, self.app, self.profiles, self.file):
+            yield found.file
 
     def _find(
         self, permissions: Permissions, reader: Reader, revision: Revision, files_number: int

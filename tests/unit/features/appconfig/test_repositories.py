@@ -429,3 +429,71 @@ async def test_the_name_for_all_files_needs_the_permission_for_all_applications(
         assert "host: m" in (await agent.send(f"GET {path}", allowed.secret)).text
         assert await agent.status(f"GET {path}", denied.secret) == 403
     assert await agent.status("GET appconfig/web", denied.secret) == 200
+
+
+SHOPS = {
+    "application.yml": "db: old",
+    "shop.yml": "port: 1",
+    "shop-prod.yml": "password: of-prod",
+    "shop-admin.yml": "password: of-admin",
+    "shop-cart/shop-cart.yml": "port: 2",
+}
+
+
+async def token_with(agent: Guarded, rules: dict[str, str]) -> str:
+    texts = (f'key_prefix "config/{name}" {{ policy = "{it}" }}' for name, it in rules.items())
+    return (await agent.issue(*texts)).secret
+
+
+@pytest.mark.parametrize(
+    ("denied", "app", "profile", "file"),
+    [
+        ("shop/", "shop-prod", "default", "shop-prod.yml"),
+        ("shop/profile/prod/", "shop-prod", "default", "shop-prod.yml"),
+        ("shop-admin/", "shop", "admin", "shop-admin.yml"),
+    ],
+)
+async def test_a_deny_rule_covers_a_file_under_both_names(
+    agent: Guarded, denied: str, app: str, profile: str, file: str
+) -> None:
+    await apply(agent, SHOPS)
+    allowed = await token_with(agent, {"": "read"})
+    token = await token_with(agent, {"": "read", denied: "deny"})
+
+    async def assert_hidden(request: str, body: Any = None) -> None:
+        assert "of-" in (await agent.send(request, allowed, body)).text
+        answer = await agent.send(request, token, body)
+        assert answer.status_code in (200, 403)
+        assert "of-" not in answer.text
+
+    await assert_hidden(f"GET appconfig/{app}?profile={profile}")
+    await assert_hidden(f"GET appconfig/{app}?profile={profile}&file={file}")
+    await assert_hidden(f"GET kv/_appconfig/{app}/{profile}/-/config.yaml?raw")
+    await assert_hidden(f"GET release/info/1?app={app}")
+    await assert_hidden(f"GET release/diff/1?app={app}")
+    override = setting("password", "new", app, Profile="" if profile == "default" else profile)
+    await assert_hidden(PLAN, override)
+    await agent.ok(APPLY, body=override)
+    await assert_hidden("GET release/info/2")
+    await assert_hidden(f"GET release/overrides/{app}")
+
+
+@pytest.mark.parametrize(
+    ("rules", "listed", "path"),
+    [
+        ({"shop-admin/": "read"}, "", "shop-admin"),
+        ({"": "deny", "shop-admin/": "read"}, "", "shop-admin"),
+        ({"": "read", "shop/": "deny", "shop-admin/": "read"}, "", "shop-admin"),
+        ({"": "read", "shop/": "deny"}, "['*', shop-admin]", "shop-admin"),
+        ({"": "read", "shop/": "deny"}, "[shop, shop-admin*]", "shop-admin"),
+        ({"": "read", "shop/": "deny"}, "[shop-*]", "shop-admin"),
+        ({"": "read", "shop/": "deny"}, "", "shop-cart"),
+        ({"": "read", "shop/profile/prod/": "deny"}, "", "shop-admin"),
+        ({"": "read", "shop-admin/": "deny"}, "", "shop?profile=prod"),
+    ],
+)
+async def test_a_deny_rule_leaves_a_similar_name_readable(
+    agent: Guarded, rules: dict[str, str], listed: str, path: str
+) -> None:
+    await apply(agent, SHOPS | ({"registry.yaml": f"applications: {listed}"} if listed else {}))
+    assert await agent.status(f"GET appconfig/{path}", await token_with(agent, rules)) == 200
