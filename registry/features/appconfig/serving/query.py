@@ -40,6 +40,7 @@ from registry.features.appconfig.store.current import (
 from registry.features.appconfig.store.exemption import is_exempt
 from registry.features.appconfig.store.objects import get_revision, packed_object
 from registry.features.appconfig.store.reports import bucket_of
+from registry.features.appconfig.store.repositories import CLAIMS_TOPIC
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import folder_of, may_read, prefix_of
 from registry.state.acl.declarations import any_token, unfiltered
@@ -177,10 +178,10 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         number, canary, pins = choose_release(current, activity, floor, pin)
         is_canary = canary is not None
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
+        if error := other_name_error(permissions, reader, current, self._spring_files(revision)):
+            return 0, Served(status=403, problem=error)
         tried = get_rollout(reader, self.app, number) if is_canary and self.file else None
         found = self._find(permissions, reader, revision, (tried or current).files_number)
-        if error := other_name_error(permissions, reader, current, self._spring_files(revision)):
-            found = Served(status=403, problem=error)
         unused = UnusedProfiles(permissions, self.app, revision)
         warnings = () if found.problem else (unused.warning(self.profiles), found.warning)
         served = replace(
@@ -197,6 +198,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
 
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         served = served_topics(current_of(reader, self.app))
+        # The claims also decide about `other_name_error`.
+        served = tuple(dict.fromkeys((*served, CLAIMS_TOPIC)))
         return (*served, pins_topic(self.app), *map(bucket_topic, self._buckets))
 
     @property

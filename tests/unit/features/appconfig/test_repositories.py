@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import partial
 from typing import Any
 
 import pytest
 
 from support.access.guarded import Guarded, guarded_agent
 from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states, stops
+from support.timing.waiting import until
 
 SPRING = {"application.yml": "db: old", "web.yml": "port: 1", "mail.yml": "host: m"}
 FOLDERS = {
@@ -497,3 +499,16 @@ async def test_a_deny_rule_leaves_a_similar_name_readable(
 ) -> None:
     await apply(agent, SHOPS | ({"registry.yaml": f"applications: {listed}"} if listed else {}))
     assert await agent.status(f"GET appconfig/{path}", await token_with(agent, rules)) == 200
+
+
+async def test_blocking_reads_notice_whether_a_similar_name_is_listed(agent: Guarded) -> None:
+    await apply(agent, SHOPS)
+    await agent.ok(APPLY, body=setting("a", "1", "shop-admin"))
+    token = await token_with(agent, {"": "read", "shop/": "deny"})
+
+    async def has_status(status: int) -> bool:
+        return await agent.status("GET appconfig/shop-admin?index=1&wait=1s", token) == status
+
+    for listed, status in ("", 403), ("shop-admin", 200), ("", 403):
+        await apply(agent, SHOPS | {"registry.yaml": f"applications: ['*', {listed}]"})
+        await until(partial(has_status, status))
