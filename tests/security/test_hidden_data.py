@@ -90,7 +90,7 @@ ARGUMENTS: dict[str, tuple[Any, ...]] = {
     **dict.fromkeys(("index", "number", "limit"), (1,)),
     **dict.fromkeys(("now_ms", "at_ms"), (START_MS,)),
     **dict.fromkeys(("names", "ids"), (_SERVICES,)),
-    **dict.fromkeys(("proofs", "notices", "buckets", "profiles"), ((),)),
+    **dict.fromkeys(("proofs", "notices", "missed", "buckets", "profiles"), ((),)),
     **dict.fromkeys(("at", "ListVersions.until", "CompareVersions.before"), (PRESENT,)),
     # These only leave out rows, or name a row that the states lack.
     **dict.fromkeys(("after", "before", "since", "since_ms", "until_ms", "start", "kinds"), ()),
@@ -122,7 +122,8 @@ def queries_of(kind: type[Query], session: str) -> Iterator[Query]:
     required, optional = {}, {}
     for field in msgspec.structs.fields(kind):
         values = ARGUMENTS.get(f"{kind.__name__}.{field.name}", ARGUMENTS.get(field.name))
-        values = (not field.default,) if field.type is bool else values
+        is_flag = field.type is bool or isinstance(field.default, bool)  # it may be `Annotated`
+        values = (not field.default,) if is_flag else values
         assert values is not None, f"add values for {kind.__name__}.{field.name} to ARGUMENTS"
         values = [session if each == SESSION else each for each in values]
         (required if field.required else optional)[field.name] = values
@@ -208,6 +209,7 @@ UNCHANGING = {
     # One row, or one for each plugin or repository in the servers' settings.
     *("authority", "change-sinks", "cluster", "config-commits", "freeze", "lease-changes"),
     *("operator", "plugin-usage", "restored-loss", "timeline-lanes", "versions-status"),
+    "config-exemption",
     # Only commands, and queries that need acl:read, scan these.
     *("acl-logins", "availability.removals"),
     # A reader of an application gets the totals of its rollout, which count hidden instances too.
