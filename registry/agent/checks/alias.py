@@ -32,6 +32,10 @@ from registry.values.steering import is_drain
 
 #: Time limit of one blocking read; a change ends it earlier.
 WAIT_MS = 60_000
+#: After a burst of status changes, an alias check changes once per interval. Alias checks that
+#: follow each other in a ring would otherwise pass a status around at full speed, forever.
+CHANGE_BURST = 10
+CHANGE_INTERVAL_S = 1.0
 
 
 class _Caller(NamedTuple):
@@ -54,6 +58,10 @@ class _Caller(NamedTuple):
 class AliasRunner(BoundRunner):
     """Runs an alias check: reports a result whenever the aliased service or node changes."""
 
+    _status = ""
+    #: The monotonic time at which the whole `CHANGE_BURST` is available again.
+    _rested_at = 0.0
+
     async def run(self) -> CheckResult:
         """Return the current state, from the local state or from the catalog."""
         if not self._is_local:
@@ -75,16 +83,26 @@ class AliasRunner(BoundRunner):
         return not self.definition.alias_node and bool(self.definition.alias_service)
 
     async def follow(self, report: Report) -> None:
+        def count_and_report(result: CheckResult) -> None:
+            if result.status != self._status:
+                self._status = result.status
+                now = self.context.clock.monotonic()
+                self._rested_at = max(self._rested_at, now) + CHANGE_INTERVAL_S
+            report(result)
+
         if self._is_local:
-            await self._follow_local(report)
+            await self._follow_local(count_and_report)
         else:
-            await self._follow_catalog(report)
+            await self._follow_catalog(count_and_report)
 
     async def _wait_for_turn(self) -> None:
-        """Let at most one alias check continue in each iteration of the event loop.
+        """Pause after a burst of changes, then let one alias check continue per loop iteration.
 
         One change can wake a thousand alias checks, each of which reads all checks of the node.
         """
+        clock = self.context.clock
+        if (pause_s := self._rested_at - clock.monotonic() - CHANGE_BURST * CHANGE_INTERVAL_S) > 0:
+            await pause(clock, pause_s)
         async with self.context.alias_turn:
             await asyncio.sleep(0)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from registry.agent.local.state import LocalState
 from registry.values.definitions import CheckDefinition
 from support.agents.local_agent import running, service, state_of, ttl
@@ -61,3 +63,26 @@ async def test_an_alias_without_a_service_ignores_itself(
     async with running(local):
         await clock.settle()
         assert state_of(local, "al") == ("passing", "All checks passing.")
+
+
+async def test_aliases_in_a_ring_do_not_change_without_pause(local: LocalState) -> None:
+    for name, target, status in (("a", "b", "passing"), ("b", "c", "passing"), ("c", "a", "")):
+        await local.add_service(service(name, replace(alias(name, target), status=status)))
+    async with running(local):
+        for _ in range(2000):
+            await asyncio.sleep(0)
+    assert local.version < 100
+
+
+async def test_an_alias_of_a_flapping_service_is_at_most_a_second_late(
+    local: LocalState, clock: ManualClock
+) -> None:
+    await local.add_service(service("a", ttl("c")))
+    await local.add_service(service("b", alias("al", "a")))
+    async with running(local):
+        for _ in range(30):
+            local.update_ttl("c", "passing", "")
+            await clock.settle()
+            local.update_ttl("c", "critical", "")
+            await clock.advance(1)
+            assert state_of(local, "al")[0] == "critical"
