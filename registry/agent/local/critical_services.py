@@ -36,8 +36,10 @@ async def deregister_critical(local: CheckedServices) -> None:
         left_s = min((_left_s(local, check) for check in local.checks.values()), default=math.inf)
         interval_s = local.config.check_reap_interval_ns / SECOND
         await pause(local.clock, min(interval_s, max(left_s, PAUSE_S_MIN)))
-        for check in [each for each in local.checks.values() if _left_s(local, each) <= 0]:
-            await _remove_service_of(local, check)
+        for check_id in list(local.checks):
+            # Decide just before each removal: a service may recover during the earlier removals.
+            if (check := local.checks.get(check_id)) and _left_s(local, check) <= 0:
+                await _remove_service_of(local, check)
 
 
 def _left_s(local: CheckedServices, check: LocalCheck) -> float:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from registry.agent.local.state import LocalState
 from support.agents.local_agent import SECOND, running, service, ttl
 from support.timing.manual_clock import ManualClock
@@ -46,3 +48,21 @@ async def test_a_service_of_a_file_stays(local: LocalState, clock: ManualClock) 
     async with running(local):
         await clock.advance(300)
     assert "web" in local.services
+
+
+async def test_a_service_that_recovers_while_another_is_removed_stays(
+    local: LocalState, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    remove_service = local.remove_service
+
+    async def remove_during_a_heartbeat(service_id: str) -> bool:
+        local.update_ttl("second", "passing", "")
+        return await remove_service(service_id)
+
+    monkeypatch.setattr(local, "remove_service", remove_during_a_heartbeat)
+    for name in ("first", "second"):
+        check = ttl(name, 1000, deregister_critical_service_after_ns=90 * SECOND)
+        await local.add_service(service(name, check))
+    async with running(local):
+        await clock.advance(120)
+    assert list(local.services) == ["second"]
