@@ -73,7 +73,9 @@ def hide_secrets(text: str, secrets: Sequence[str]) -> str:
 def _masked(text: str, secrets: Sequence[str]) -> str:
     for secret in secrets:
         if len(secret) <= _SHORT_LENGTH_MAX:
-            text = re.sub(rf"(?<!\w){re.escape(secret)}(?!\w)", _MARK, text)
+            # A pattern that starts with the secret is searched for much faster.
+            word = re.escape(secret)
+            text = re.sub(rf"{word}(?<!\w{word})(?!\w)", _MARK, text) if secret in text else text
         else:
             text = text.replace(secret, _MARK)
     return text

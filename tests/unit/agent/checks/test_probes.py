@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import html
 import json
+import time
+import timeit
 from collections.abc import AsyncIterator
 from concurrent import futures
 from contextlib import asynccontextmanager, closing, suppress
@@ -185,6 +187,17 @@ def test_an_escaped_key_is_hidden(key: str) -> None:
 def test_a_mask_is_not_masked_again() -> None:
     """Otherwise a few dozen such values would enlarge the text to gigabytes."""
     assert hide_secrets("abcdabcd", ["abcd", "denh", "idhi"]) == "hiddenhidden"
+
+
+def test_short_keys_cost_about_as_much_to_hide_as_long_keys() -> None:
+    text = "k " * 2000 + r"\\\\. &amp;amp; %2541"
+
+    def cost_s(prefix: str) -> float:
+        keys = [f"{prefix}{number}" for number in range(64)]
+        runs = timeit.repeat(lambda: hide_secrets(text, keys), timer=time.thread_time, number=1)
+        return min(runs)
+
+    assert cost_s("k") < 8 * cost_s("key-")
 
 
 @pytest.mark.parametrize(("count", "shown"), [(64, "200 OK Output: body"), (65, "200 hidden")])
