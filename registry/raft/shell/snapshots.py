@@ -46,7 +46,7 @@ _READ_BYTES = 1 << 20
 _BUILDING = "building-"
 _INCOMING = "incoming-"
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-#: Free space that must remain on the disk besides an incoming snapshot.
+#: Free space that must remain on the disk besides a snapshot. A full disk stops the server.
 _RESERVE_BYTES = 64 << 20
 
 
@@ -104,6 +104,10 @@ class SnapshotStore(ABC):
         for meta in newest[RETAINED:]:
             if meta.id not in keep:
                 self.drop(meta.id)
+
+    @abstractmethod
+    def has_room(self, size_bytes: int) -> bool:
+        """Whether this much space is free."""
 
     @abstractmethod
     def build(self, meta: SnapshotMeta) -> IncomingSnapshot:
@@ -175,11 +179,21 @@ def new_snapshot_id(term: int, index: int) -> str:
 def write_snapshot(
     snapshots: SnapshotStore, meta: SnapshotMeta, chunks: Iterable[bytes]
 ) -> SnapshotMeta:
-    """Write `chunks` as a new snapshot. Returns its meta with size and checksum."""
+    """Write `chunks` as a new snapshot. Returns its meta with size and checksum.
+
+    Raises `DiskFull` before the disk is full, because the log needs room meanwhile.
+    """
     building = snapshots.build(meta)
     try:
         for chunk in chunks:
             building.write(chunk)
+            # A small snapshot needs a small reserve, so that a server whose disk is nearly full can
+            # still send its data to a replacement.
+            if not snapshots.has_room(min(building.offset, _RESERVE_BYTES)):
+                raise DiskFull(
+                    f"no room on this server for a snapshot of at least {building.offset} bytes: "
+                    "free some space on its disk"
+                )
         return building.finish()
     except BaseException:
         building.abort()
@@ -235,6 +249,12 @@ class FileSnapshots(SnapshotStore):
         self.incoming = incoming = self.build(meta, _INCOMING)
         return incoming
 
+    def has_room(self, size_bytes: int) -> bool:
+        try:
+            return shutil.disk_usage(self._root).free >= size_bytes
+        except OSError as error:
+            raise StorageError(f"cannot find the free space in {self._root}: {error}") from error
+
     def build(self, meta: SnapshotMeta, prefix: str = _BUILDING) -> IncomingSnapshot:
         path = self._root / (prefix + meta.id)
         with _translated("write", meta.id):
@@ -278,6 +298,9 @@ class MemorySnapshots(SnapshotStore):
     def __init__(self) -> None:
         super().__init__()
         self._states: dict[str, bytes] = {}
+
+    def has_room(self, size_bytes: int) -> bool:
+        return True
 
     def build(self, meta: SnapshotMeta) -> IncomingSnapshot:
         return IncomingSnapshot(self, meta, io.BytesIO())

@@ -8,12 +8,13 @@ import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import msgspec
 import pytest
 
-from registry.errors import Corrupt, RemoteProtocolError, StorageError
+from registry.errors import Corrupt, DiskFull, RemoteProtocolError, StorageError
 from registry.raft.messages import Configuration, Peer, SnapshotChunk, SnapshotMeta, SnapshotReply
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import (
@@ -44,6 +45,33 @@ def test_what_was_written_is_read_back(snapshots: SnapshotStore) -> None:
     assert b"".join(snapshots.chunks(written.id)) == b"onetwo"
     assert snapshots.read(written.id, 2, 3) == b"etw"
     assert snapshots.read(written.id, 6, 3) == b""
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "size_mib", "fits"),
+    [
+        pytest.param(8, 3, True, id="small-state-on-a-nearly-full-disk"),
+        pytest.param(8, 7, False, id="most-of-a-nearly-full-disk"),
+        pytest.param(134, 68, True, id="most-of-a-larger-disk"),
+        pytest.param(134, 72, False, id="into-the-reserve"),
+    ],
+)
+def test_a_snapshot_for_a_peer_leaves_room_for_the_log(
+    tmp_path: Path, free_mib: int, size_mib: int, fits: bool
+) -> None:
+    def disk_usage(_: Path) -> SimpleNamespace:
+        used = sum(path.stat().st_size for path in tmp_path.rglob("state.bin"))
+        return SimpleNamespace(free=(free_mib << 20) - used)
+
+    snapshots = FileSnapshots(tmp_path)
+    chunks = [bytes(1 << 20)] * size_mib
+    with patch("shutil.disk_usage", disk_usage):
+        if fits:
+            snapshots.drop(write_snapshot(snapshots, meta(7), chunks).id)
+        else:
+            with pytest.raises(DiskFull, match="free some space"):
+                write_snapshot(snapshots, meta(7), chunks)
+    assert not list(tmp_path.iterdir())
 
 
 def test_only_the_newest_and_those_in_use_are_kept(snapshots: SnapshotStore) -> None:
