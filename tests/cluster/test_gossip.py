@@ -55,6 +55,7 @@ from registry.membership.swim.wire import (
     Versions,
     encode_push_pull,
 )
+from registry.runtime.tasks import task_group
 from registry.state.regexp import compile_pattern
 from registry.testing.ports import free_ports
 from registry.values.encryption.gossip_keys import KeyOperation
@@ -190,6 +191,28 @@ async def test_other_tasks_run_between_slow_packets(monkeypatch: pytest.MonkeyPa
     async with member("alpha"):
         await asyncio.sleep(0)  # the pool's first step
         assert len(handled) == 1
+
+
+async def test_other_tasks_run_between_user_events() -> None:
+    pool = GossipPool(settings("alpha"))
+    pools = Pools(pool, None, datacenter="dc1", ask_server_for_keys=None)
+    order: list[str] = []
+
+    def handle(event: UserEvent) -> None:
+        order.append(event.name)
+        asyncio.get_running_loop().call_soon(order.append, "other task")
+
+    pools.user_events.subscribe(handle)
+    await pools.start()
+    async with task_group() as group:
+        running = group.create_task(pools.run())
+        await asyncio.sleep(0)  # `run` starts its listeners
+        await asyncio.sleep(0)
+        pool.user_event("first")
+        pool.user_event("second")
+        await until(lambda: len(order) == 4, "both events are handled")
+        running.cancel()
+    assert order == ["first", "other task", "second", "other task"]
 
 
 async def test_a_single_member_leaves_quickly() -> None:

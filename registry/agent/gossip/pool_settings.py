@@ -6,6 +6,7 @@ import base64
 import ipaddress
 from collections.abc import Sequence
 from pathlib import Path
+from typing import NoReturn
 
 import msgspec
 
@@ -19,7 +20,6 @@ from registry.membership.serf.config import SerfConfig
 from registry.membership.settings import Network, PoolSettings
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.state.level import announced_level
-from registry.state.regexp import compile_pattern
 from registry.values.reporting.recorder import Recorder
 from registry.values.text.durations import MILLISECOND
 
@@ -33,7 +33,7 @@ def lan_settings(
         tags=agent_tags(config, node_id).to_tags(),
         bind=(config.serf_lan or config.bind_addr, config.ports.serf_lan),
         advertise=(config.advertise_addr, config.ports.serf_lan),
-        compile_pattern=compile_pattern,
+        compile_pattern=_refuse_pattern,
         swim=_swim(config, config.gossip_lan, LAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_ns),
         rules=LanRules(
@@ -61,7 +61,7 @@ def wan_settings(
         tags=agent_tags(config, node_id).to_tags(wan=True),
         bind=(config.serf_wan or config.bind_addr, config.ports.serf_wan),
         advertise=(config.advertise_addr_wan or config.advertise_addr, config.ports.serf_wan),
-        compile_pattern=compile_pattern,
+        compile_pattern=_refuse_pattern,
         swim=_swim(config, config.gossip_wan, WAN_SWIM),
         serf=_serf(config, config.reconnect_timeout_wan_ns),
         rules=wan_merge_error,
@@ -102,6 +102,14 @@ def _same_id_remedy(config: AgentConfig, data_dir: Path | None) -> str:
         return "; give each agent its own node_id"
     path = data_dir if config.server else data_dir / identity.FILE_NAME
     return f"; if one machine is a copy of the other, stop the copy's agent and delete {path} there"
+
+
+def _refuse_pattern(text: str) -> NoReturn:
+    """Make each tag filter of a query fail. No agent of Consul or of this program sends one.
+
+    One packet can hold hundreds of expressions, and each may take 40 ms to compile.
+    """
+    raise ValueError("tag filters are not supported")
 
 
 def _swim(config: AgentConfig, gossip: Gossip, base: SwimConfig) -> SwimConfig:
