@@ -42,6 +42,7 @@ from registry.membership.serf.values import (
 )
 from registry.membership.swim.broadcast import Outbox
 from registry.values.members import MemberStatus
+from registry.values.sizes.bounded_dict import BoundedDict
 
 #: The names of internal queries begin with this. The application never sees these queries.
 INTERNAL_PREFIX = "_serf_"
@@ -52,6 +53,9 @@ TIMEOUT_MULT = 16
 
 #: Longer timeouts of queries are reduced to this value.
 TIMEOUT_MS_MAX = 3_600_000
+
+#: The most received queries that wait for an answer. The oldest is dropped.
+_ANSWERABLE_MAX = 4096
 
 #: A member can relay query responses if its `protocol_max` is at least this.
 _RELAY_SINCE = 5
@@ -108,7 +112,8 @@ class QueryHandling:
         self.outbox = Outbox(context.settings.swim.retransmit_mult)
         self.seen = SeenMessages[int](context.config.query_buffer_size)  # by query id
         self._open: dict[int, OpenQuery] = {}
-        self._answerable: dict[tuple[int, int], int] = {}  # (Lamport time, id) -> deadline
+        #: The deadline of each unanswered query, by Lamport time and id.
+        self._answerable = BoundedDict[tuple[int, int], int](_ANSWERABLE_MAX)
         self._persisting: dict[int, QueryEvent] = {}  # key changes to answer once they are saved
         self._tokens = 0
         #: The latest Lamport time of an accepted query.
@@ -211,7 +216,7 @@ class QueryHandling:
     def respond(self, event: QueryEvent, payload: bytes) -> None:
         """Answer a query.
 
-        Raises `TooLarge`, `TimedOut`, or `LocalProtocolError` if it was already answered.
+        Raises `TooLarge`, `TimedOut`, or `LocalProtocolError` if it was answered or dropped.
         """
         if self._context.now_ms > event.deadline_ms:
             raise TimedOut("response is past the deadline")

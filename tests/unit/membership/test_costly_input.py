@@ -8,10 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from registry.errors import RemoteProtocolError
+from registry.errors import LocalProtocolError, RemoteProtocolError
 from registry.membership.pool_core import PoolCore
 from registry.membership.serf import messages
 from registry.membership.serf.messages import BufferedEvent, EventSlot, JoinIntent, State
+from registry.membership.serf.values import Deliver, QueryEvent
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim import packets, wire
@@ -83,3 +84,14 @@ def test_an_event_that_no_member_could_fire_is_not_stored(core: PoolCore) -> Non
     state = messages.decode(core.serf.local_state(join=False))
     assert isinstance(state, State)
     assert state.events == (EventSlot(5, (usual,)),)
+
+
+def test_a_flood_of_queries_displaces_the_oldest(core: PoolCore) -> None:
+    for number in range(1, 5000):
+        query = messages.QueryMessage(number, number, bytes(4), 1, "b", timeout_ns=10**15)
+        core.serf.message_received(messages.encode(query))
+    events = [each.event for each in core.take_output() if isinstance(each, Deliver)]
+    oldest, *_, newest = (each for each in events if isinstance(each, QueryEvent))
+    core.serf.queries.respond(newest, b"")
+    with pytest.raises(LocalProtocolError):
+        core.serf.queries.respond(oldest, b"")
