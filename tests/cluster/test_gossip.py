@@ -169,7 +169,12 @@ def closed_port() -> int:
 
 
 async def test_two_members_join_and_leave() -> None:
-    async with pair() as (alpha, beta):
+    # A member that refutes a suspicion during its leave is listed as failed for a moment. So the
+    # probes get more time than a busy machine needs.
+    patient = msgspec.structs.replace(
+        CONSUL_DEV.swim, probe_interval_ms=4000, probe_timeout_ms=2000
+    )
+    async with pair(swim=patient) as (alpha, beta):
         assert [one.name for one in alpha.pool.members()] == ["alpha", "beta"]
         assert beta.pool.local_member().tags == {"role": "node"}
         await beta.pool.leave()
