@@ -254,3 +254,16 @@ def test_the_applications_that_a_release_names_take_room() -> None:
     replica = newest_replica()
     claims = tuple(f"a{at}" for at in range(30_000))
     assert [store(replica, "loud", held_claims=claims) for _ in range(3)] == [[1], [1, 2], [2, 3]]
+
+
+async def test_a_team_that_applies_a_shared_directory_is_told_to_name_its_application(
+    agent: Guarded,
+) -> None:
+    files = {"web/default.yaml": "a: 1", "pay/default.yaml": "a: 1"}
+    await apply(agent, files)
+    team = await agent.token(key="config/web/:write")
+    body = {"Files": files | {"web/default.yaml": "a: 2"}}
+    refused = await agent.send(APPLY, team, body)
+    assert (refused.status_code, "-app=NAME" in refused.text) == (403, True)
+    await agent.ok(APPLY, team, body | {"Only": ["web"]})
+    assert await read(agent, "web") == {"a": 2}

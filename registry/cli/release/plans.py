@@ -47,6 +47,8 @@ _DRIFT: Final = {
     "dropped": "is dropped",
     "contained": "ends, because the files now have its value",
 }
+#: A plan is printed before the servers accept it, so it must not claim a change.
+_PLANNED_DRIFT: Final = _DRIFT | {"set": "will be set", "dropped": "will be dropped"}
 
 
 def print_plan(plan: ReleasePlanObject, *, lists_all_files: bool) -> None:
@@ -165,20 +167,21 @@ def print_difference(
         screen.say(f"  {mark} {each.path} ({each.meaning})".removesuffix(" ()"), style)
     _print_changes(found.changes)
     for override in found.overrides:
-        screen.say(_drift_text(override), screen.YELLOW)
+        words = _PLANNED_DRIFT if isinstance(found, ReleasePlanObject) else _DRIFT
+        screen.say(_drift_text(override, words[override.action]), screen.YELLOW)
     for line in found.lines if isinstance(found, ReleaseComparisonObject) else ():
         screen.say(line.expandtabs(), {"+": screen.GREEN, "-": screen.RED}.get(line[:1], ""))
     if found.more:
         print("Some changes may be missing: they are too many, or the token may not read them.")
 
 
-def _drift_text(drift: ReleaseDriftObject) -> str:
+def _drift_text(drift: ReleaseDriftObject, words: str) -> str:
     if drift.value is UNSET:
         subject = f"Secret {drift.name}"
     else:
         subject = f"Override {drift.name}={value_text(drift.value)}"
     hidden = "" if drift.file_value is UNSET else f" {value_text(drift.file_value)}"
-    return f"{subject} of {drift.application} ({drift.profile}) {_DRIFT[drift.action]}{hidden}."
+    return f"{subject} of {drift.application} ({drift.profile}) {words}{hidden}."
 
 
 def _print_changes(changes: list[ReleaseChangeObject]) -> None:

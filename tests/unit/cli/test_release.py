@@ -408,7 +408,8 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert "~ pool: 5 -> 7" in registry("release", "set", "shop", "-profile=prod", "pool=7").out
     assert re.search(r"pool +7 +shop \(prod\)", registry("release", "status", "shop").out)
     assert "~ pool: 7 -> 5" in registry("release", "unset", "shop", "-profile=prod", "pool").out
-    assert registry("release", "set", "shop", "pool=5").status == 0
+    unchanged = registry("release", "set", "shop", "pool=5")
+    assert (unchanged.status, "pool=5 of shop (default) will be set." in unchanged.out) == (0, True)
     masked = registry("release", "diff", str(first + 5))
     assert masked.out == "Override pool=5 of shop (default) is set.\n"
     assert registry("release", "remove", Path.cwd().name).status == 0

@@ -284,6 +284,7 @@ def _claim(
     advised = (
         (
             partial(attempt.validate_stored_right, held_claims(reader, old)),
+            "to release only your own application, add -app=NAME; "
             "if this is another directory, name it with -repository",
         ),
         (
