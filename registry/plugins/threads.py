@@ -17,6 +17,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from registry.errors import Overloaded
@@ -187,6 +188,7 @@ class PluginThreads:
         with asyncio.Runner() as runner:
             loop = runner.get_loop()
             loop.set_default_executor(_PoolOfCall(self.pool_of()))
+            loop.set_exception_handler(partial(_report_or_exit, pid))
             loop.call_soon(started.set_result, loop)
             # Only `begin_close` ends the loop. The plugin could stop it too, with `loop.stop()` or
             # with `sys.exit()` in one of its tasks, which then has that exception as its result.
@@ -197,6 +199,17 @@ class PluginThreads:
                     exit_if_forked(pid, error)
             if cleanups := [asyncio.wrap_future(each, loop=loop) for each in list(self._cleanups)]:
                 runner.run(asyncio.wait(cleanups, timeout=CLOSE_LIMIT_S / 2))
+
+
+def _report_or_exit(pid: int, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Report an error of the event loop, or end the fork in which it has happened.
+
+    Python 3.14 does not let a task end in a fork. It raises another error while it handles the
+    task's own, which is usually `SystemExit`.
+    """
+    if error := context.get("exception"):
+        exit_if_forked(pid, error.__context__ or error)
+    loop.default_exception_handler(context)
 
 
 async def _awaited(function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
