@@ -171,6 +171,7 @@ def test_a_replaced_file_keeps_its_owner_and_group(run: Run) -> None:
     assert (file.stat().st_uid, file.stat().st_gid, file.stat().st_mode & 0o777) == (*owner, 0o640)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may give a file away")
 def test_a_file_that_anybody_may_have_planted_does_not_keep_its_owner(run: Run) -> None:
     Path("tmp").mkdir()

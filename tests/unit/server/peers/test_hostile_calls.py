@@ -141,7 +141,7 @@ async def test_a_call_that_is_slow_to_decode_is_refused_early(
 @pytest.mark.cluster(servers=1)
 async def test_a_deeply_nested_call_is_malformed_and_no_bug(cluster: LocalCluster) -> None:
     server = await cluster.leader()
-    further_field = b"\x91" * 100_000 + b"\x00"
+    further_field = b"\x91" * 1_000_000 + b"\x00"  # Python 3.14 can follow 100,000 levels
     async with client_of([server.address]) as client:
         connection = await client.connect(server.address)
         with pytest.raises(RemoteProtocolError, match="not a WriteCall"):
