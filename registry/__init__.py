@@ -5,7 +5,7 @@ and `registry.state` (the replicated data). This module imports nothing, so that
 starts fast.
 """
 
-__version__ = "0.12.0.dev0"
+__version__ = "0.12.0"
 
 #: The Consul version whose API this program implements. Clients parse it from `build` tags.
 COMPATIBLE_VERSION = "1.8.4"

@@ -20,7 +20,7 @@ from registry.plugin_api import Rule
 
 from .settings import Settings
 
-__version__ = "0.12.0.dev0"
+__version__ = "0.12.0"
 
 # This package is a part of the product: unlike other plugins, it imports private modules.
 if registry.__version__ != __version__:
