@@ -56,8 +56,19 @@
     if (DNSPort > 0) agent.domain = DNSDomain.replace(/\.$/, "");
   }
 
+  /** A sign-in or sign-out aborts all requests. Only this one has no component that sends it again. */
+  async function askForStart(): Promise<Start> {
+    const caller = identity();
+    try {
+      return (await get<Start>("/v1/internal/ui/start", { dc: undefined })).value;
+    } catch (problem) {
+      if (caller === identity()) throw problem;
+      return askForStart();
+    }
+  }
+
   async function begin(): Promise<void> {
-    const { value } = await get<Start>("/v1/internal/ui/start", { dc: undefined });
+    const value = await askForStart();
     agent.datacenter = value.Datacenter;
     agent.accessControl = value.AccessControl;
     agent.keyPlugins = value.KeyPlugins;
