@@ -151,7 +151,8 @@ def test_queries_are_logged_and_counted(cluster: AgentCluster) -> None:
 def test_answers_do_not_need_a_leader(cluster: AgentCluster) -> None:
     """Must run last: it kills most of the cluster.
 
-    The remaining server answers from its own data. Without it, the client agent has its views.
+    The remaining server answers from its own data. Without it, the client agent answers only what
+    it has cached, as "Discovery" in reliability.md promises.
     """
     left = cluster.servers[0]
     client = cluster.clients[0]
