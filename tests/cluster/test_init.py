@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,8 @@ from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until
 from support.access.secure_agents import security_of
 from support.platforms.linux import needs_loopback_addresses
+from tools.docs.manual import DOCS
+from tools.docs.terminal import section
 
 SERVER = LOCAL_SERVERS[0].address
 CLIENT = "127.0.0.14"
@@ -202,3 +205,71 @@ def test_secrets_are_encrypted_and_requests_are_audited(cluster: ClusterDirector
     assert b"hunter2" not in content("**/*")
     assert content("*.log").count(b"Gossip: true, TLS-Outgoing: true, TLS-Incoming: true") == 4
     assert b"access control is on, but" not in content("*.log")
+
+
+def merged(settings: dict[str, Any], more: dict[str, Any]) -> dict[str, Any]:
+    return settings | {key: settings.get(key, {}) | value for key, value in more.items()}
+
+
+def test_access_control_is_turned_off_by_the_manual(
+    cluster: ClusterDirectory, shell: Shell
+) -> None:
+    """Must run last: it opens the cluster."""
+    text = section(DOCS / "access-control.md", "Turn it off")
+    allow, server_off, client_off = map(json.loads, re.findall(r"```json\n(.*)", text))
+    *removals, validate, ok_to_stop = re.findall(r"(?m)^\$ (?:sudo .*/bin/)?(.*)", text)
+    servers = {each.name: each.address for each in LOCAL_SERVERS}
+    admin = admin_of(cluster)
+    admin_shell = partial(shell, ". registry-cluster/admin/env.sh")
+
+    def edit(name: str, more: dict[str, Any]) -> None:
+        file = cluster.hosts.parent / name
+        file.write_text(json.dumps(merged(json.loads(file.read_text()), more)))
+
+    def validated(host: str) -> str:
+        command = validate.replace("/etc/registry.d", f"registry-cluster/hosts/{host}")
+        return shell(f"{command} 2>&1 || :")
+
+    def is_served(address: str) -> bool:
+        with suppress(AgentUnreachable, ApiError):
+            token = (cluster.hosts.parent / "admin/management.token").read_text().strip()
+            client = Client(Settings(address=f"{address}:8500", token=token))
+            return client.get("/v1/kv/app/port?raw").body == b"80"
+        return False
+
+    def restart(host: str) -> None:
+        assert "Configuration is valid!" in validated(host)
+        if host in servers:
+            asking = f"{ok_to_stop.replace('server-1', host)} || :"
+            wait_until(lambda: "Yes, " in admin_shell(asking), f"a yes for {host}", seconds=90)
+        pid_file = cluster.data / f"{host}.pid"
+        os.kill(int(pid_file.read_text()), signal.SIGUSR2)
+        wait_until(lambda: not pid_file.exists(), f"the end of {host}", seconds=90)
+        log = f"registry-cluster/data/{host}.log"
+        shell(f"registry agent -config-dir=registry-cluster/hosts/{host} >>{log} 2>&1 &")
+        # Also while only some of the agents have access control.
+        wait_until(lambda: is_served(servers.get(host, CLIENT)), f"an answer of {host}", seconds=90)
+
+    def leader_last() -> list[str]:
+        leader = admin.get("/v1/status/leader").json()
+        return sorted(servers, key=lambda name: leader.startswith(f"{servers[name]}:"))
+
+    # Only shortens the wait for each yes.
+    admin_shell("registry operator autopilot set-config -server-stabilization-time=100ms")
+    admin_shell(*(each.replace("web db.password", "app password") for each in removals))
+    edit("server.json", allow)
+    for host in leader_last():
+        restart(host)
+
+    edit("server.json", {"acl": server_off["acl"]})
+    assert "secrets requires 'acl.enabled = true'" in validated("server-1")
+    edit("server.json", server_off)
+    edit("client.json", client_off)
+    for host in ("web", *leader_last()):
+        restart(host)
+
+    with pytest.raises(ApiError, match="ACL support disabled"):
+        admin.get("/v1/acl/tokens")
+    assert Client(Settings(address=f"{CLIENT}:8500")).put("/v1/kv/open").json()
+    status = partial(admin_shell, "registry status || echo FAILED")
+    wait_until(lambda: "FAILED" not in status(), status, seconds=90)
