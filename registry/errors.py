@@ -112,8 +112,6 @@ class TokenNotFound(PermissionDenied):
 class OperationsDenied(PermissionDenied):
     """Some operations of a transaction are not allowed. `decision` explains the first denial."""
 
-    lines = ""  # one for each position; servers before 0.10.0 send none
-
     def __init__(self, texts: Mapping[int, str], decision: Decision | None) -> None:
         self.positions = " ".join(map(str, texts))
         self.lines = "\n".join(texts.values())
@@ -122,8 +120,7 @@ class OperationsDenied(PermissionDenied):
     @property
     def texts(self) -> dict[int, str]:
         """The error of each denied operation, by its position."""
-        lines = iter(self.lines.splitlines())
-        return {int(position): next(lines, str(self)) for position in self.positions.split()}
+        return dict(zip(map(int, self.positions.split()), self.lines.split("\n"), strict=False))
 
 
 class InvalidRules(Rejected):

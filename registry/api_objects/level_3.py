@@ -41,9 +41,9 @@ _TEXTS: Final[dict[Cause, str]] = {
 _CAUSES: Final = {text: cause for cause, text in _TEXTS.items()}
 #: The reason of an aborted rollout whose files wait has one of these. The timeline may cut its end.
 _WAITING_MARKS: Final = ("`registry release resume", " keeps its earlier files, because ")
-#: Begins the reason of a queued rollout that waits for a harmed instance, in 0.11 and in 0.10.
+#: Begins the reason of a queued rollout that waits for a harmed instance, stored by 0.11 or 0.10.
 _HARM: Final = re.compile(r"an instance that (failed with )?release [0-9]+ ")
-#: Version 0.10 advised `resume` without comparing the files with the rolled-back values.
+#: Reasons stored by 0.10 advise `resume` even if the files still have the rolled-back values.
 _UNCHECKED_ADVICE: Final = re.compile(
     r"(its files are paused by .*)"
     r"(: revert them, or run|\. To release it, run) `registry release resume[^`]*`$"

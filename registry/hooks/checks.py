@@ -86,7 +86,7 @@ class CheckType(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
     A check of this type may always come from a file. From anywhere else, such as the HTTP API, it
     counts as a script, and needs `enable_script_checks`. If no value of `settings` lets a caller
     run a program, read a file or use the agent's credentials, return an instance of a subclass
-    that sets `allows_any_caller = True`. Version 0.10.0 loads such a subclass too.
+    that sets `allows_any_caller = True`.
     """
 
     allows_any_caller: ClassVar[bool] = False

@@ -287,7 +287,7 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
             _prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
         if not job["shares_terminal"]:
             os.setsid()
-        numbers = [0, 1, 2, *job.get("inherited", ())]
+        numbers = [0, 1, 2, *job["inherited"]]
         errors, *streams = (_moved_from(numbers, each) for each in (errors, *streams))
         for number, descriptor in zip(numbers, streams, strict=True):
             os.dup2(descriptor, number)

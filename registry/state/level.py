@@ -37,7 +37,7 @@ FEATURE_LEVEL: Final = 4
 OLDEST_LEVEL: Final = 3
 UNFINISHED_UPGRADE: Final = (
     "this cluster has not finished its upgrade from 0.9, so this version cannot run in it: run "
-    f"0.10 on all servers, then {FINISH_COMMAND}, and then upgrade to this version"
+    f"0.10 on all servers, then {FINISH_COMMAND}, and then upgrade to 0.11 first"
 )
 
 _TABLE = STATE + encode_parts("feature-level")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from contextlib import closing, nullcontext
 from functools import partial
+from itertools import product
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock, patch
 
@@ -32,6 +33,7 @@ from support.upgrades.stored import (
     server_in,
 )
 from support.upgrades.versions import (
+    FORMER_VERSIONS,
     Version,
     assert_equal_stores,
     cluster_of,
@@ -105,9 +107,9 @@ def restart(cluster: AgentCluster, agent: AgentProcess, version: Version) -> Non
 @pytest.mark.slow
 @pytest.mark.campaign
 @pytest.mark.fresh_interpreter
-def test_a_cluster_from_0_9_1_upgrades_twice_and_takes_a_blank_server(tmp_path: Path) -> None:
-    """The log is not compacted, so the blank server applies the entries of all three versions."""
-    oldest, previous = (former_version(tmp_path / it, it) for it in ("0.9.1", "0.10.0"))
+def test_a_cluster_from_0_9_1_takes_each_upgrade_and_takes_a_blank_server(tmp_path: Path) -> None:
+    """The log is not compacted, so the blank server applies the entries of all four versions."""
+    oldest, older, previous = (former_version(tmp_path / it, it) for it in FORMER_VERSIONS)
     present = present_version(tmp_path / "present")
     config = config_for(tmp_path) | {"restart_grace": "10m"}
     secrets = {"secrets": config.pop("secrets")}
@@ -119,8 +121,8 @@ def test_a_cluster_from_0_9_1_upgrades_twice_and_takes_a_blank_server(tmp_path: 
         answers = fill(client)
         first, second, late = cluster.servers
 
-        for version in (oldest, previous):
-            for agent in cluster.agents if version is previous else ():
+        for version in (oldest, older):
+            for agent in cluster.agents if version is older else ():
                 restart(cluster, agent, version)
             assert not late.stop_for_restart()
             present.install(late)
@@ -131,9 +133,10 @@ def test_a_cluster_from_0_9_1_upgrades_twice_and_takes_a_blank_server(tmp_path: 
         assert not late.stop_for_restart()
         finish = partial(client.put, "/v1/operator/finish-upgrade?force", accept=(200, 409, 500))
         wait_until(lambda: finish().status == 200, lambda: finish().text, seconds=60)
-        for agent in (late, first, second, *cluster.clients):
-            restart(cluster, agent, present)
-            client.kv_put(f"after/{agent.name}", b"1")
+        others = product((previous, present), (first, second, *cluster.clients))
+        for version, agent in ((present, late), *others):
+            restart(cluster, agent, version)
+            client.kv_put(f"after/{version.site.name}/{agent.name}", b"1")
 
         second.stop()
         first.run("force-leave", second.name)

@@ -176,7 +176,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
         proposal, plan = await self._planned(wanted)
         with self._actor.explaining_denials():
             validate_writer(self._actor.declared(), _concerned(plan))
-        if not (plan.has_changes or plan.forgets):
+        if not plan.has_changes:
             return self._result(plan, 0)
         command = _command(wanted, replace(proposal, base=plan.base))
         outcome = await self._actor.write(command)

@@ -121,7 +121,7 @@ class Plan(msgspec.Struct, kw_only=True):
     has_more: bool = False  # whether changes are left out: too many, or hidden from the token
     #: The repository's last full release, if it has the same directory as the proposal.
     same_head: Annotated[int, Since(2)] = 0
-    #: Set by a leader of an earlier version that has something to write without `has_changes`.
+    #: Unused. It stays because a released format never loses a field.
     forgets: Annotated[bool, Since(2)] = False
     #: A stopped application -> the release that had the same files, and went back by itself.
     failed_before: Annotated[dict[str, int], Since(4)] = {}

@@ -102,7 +102,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     For a file that the repository already has, its hash in `Digests` is enough. `Only` names the
     applications that get the files. `Prune` lets configurations become empty, and removes
     applications that are no longer claimed. `TakeOver` moves applications from other repositories.
-    `Now` skips the rollout. `Retry` is ignored; the commands of earlier versions send it.
+    `Now` skips the rollout.
     """
 
     repository: _Name = "default"
@@ -119,7 +119,6 @@ class ReleaseBody(DirectoryBody, frozen=True):
     base: Annotated[str, Meta(max_length=64)] = ""
     prune: bool = False
     take_over: bool = False
-    retry: bool = False
     now: bool = False
     rollout: RolloutBody | None = None
 
