@@ -1,7 +1,8 @@
 """Three servers and a client go to a new version, back, and forward again, under load.
 
 The pretended next version has a new field, command and query, which work once the upgrade is
-finished. The campaign also starts from the real previous version, and kills agents.
+finished. The campaign also starts from the real previous version, and kills agents. It
+takes an installation by pip to the archive too, for which it needs `python3.11` on the path.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from support.log_engines.chosen_engine import skip_without
 from support.log_engines.engines import running_engine
 from support.runs.campaign import IS_LONG, size
 from support.runs.seeds import seed_from
+from support.upgrades.archive import built_archive
 from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 from support.upgrades.versions import (
     FORMER_VERSIONS,
@@ -39,9 +41,11 @@ from support.upgrades.versions import (
     cluster_of,
     finish_upgrade,
     former_version,
+    installed_by_pip,
     next_version,
     present_version,
     send,
+    unpacked,
 )
 
 pytestmark = [pytest.mark.slow, pytest.mark.fresh_interpreter]
@@ -106,7 +110,7 @@ class Upgrade:
                     await roll(version)
                 assert level_of_state(self.client) == old.level
             for agent in [*self.secondary[:1], *cluster.clients]:
-                await asyncio.to_thread(finish_upgrade, agent)
+                await asyncio.to_thread(self._finish, agent)
                 assert level_of_state(agent.client) == new.level
             await self.load.progress()
         assert not self.load.violations(self.client)
@@ -116,7 +120,8 @@ class Upgrade:
             self._check_additions()
         wait_for_equal_state(cluster.servers)
         assert_equal_stores(cluster.servers)
-        assert "3 of 3 servers equal" in cluster.clients[0].run("operator", "compare")
+        print(compared := cluster.clients[0].run("operator", "compare"))
+        assert "3 of 3 servers equal" in compared
         if old.level < new.level:
             self._check_no_way_back(old)
         logs = "".join(agent.log_path.read_text() for agent in (*cluster.agents, *self.secondary))
@@ -149,10 +154,24 @@ class Upgrade:
         server = self.cluster.servers[0]
         old.install(server)
         said = self.cluster.clients[0].run("operator", "ok-to-stop", server.name, status=2)
+        print(said)
         assert "the installed version cannot read" in said
 
+    def _order(self, _version: Version) -> list[AgentProcess]:
+        return self.rng.sample(self.cluster.agents, len(self.cluster.agents))
+
+    def _install(self, version: Version, agent: AgentProcess) -> None:
+        version.install(agent)
+
+    def _stop(self, agent: AgentProcess) -> None:
+        is_killed = IS_LONG and self.rng.random() < 0.25
+        assert not (agent.kill if is_killed else agent.stop_for_restart)()
+
+    def _finish(self, agent: AgentProcess) -> None:
+        finish_upgrade(agent)
+
     async def _roll(self, version: Version) -> None:
-        for agent in self.rng.sample(self.cluster.agents, len(self.cluster.agents)):
+        for agent in self._order(version):
             self.restarts += 1
             index = self.client.get("/v1/kv/watched").index
             value = b"%d" % self.restarts
@@ -161,12 +180,10 @@ class Upgrade:
                     for mode in ("", "&stale"):
                         group.create_task(watch(each, mode, index, value))
                 await asyncio.to_thread(self._change_services, agent)
-                version.install(agent)
+                await asyncio.to_thread(self._install, version, agent)
                 await self.load.progress()
                 async with self.load.full_speed() if IS_LONG else nullcontext():
-                    is_killed = IS_LONG and self.rng.random() < 0.25
-                    end = agent.kill if is_killed else agent.stop_for_restart
-                    assert not await asyncio.to_thread(end)
+                    await asyncio.to_thread(self._stop, agent)
                 await asyncio.to_thread(self._start, agent)
                 await asyncio.to_thread(agent.client.kv_put, "watched", value)
             assert version.is_run_by(agent)
@@ -227,9 +244,50 @@ class Upgrade:
             assert found["ServiceKeeper"] == "ann"
 
 
+def run_linked(agent: AgentProcess, *words: str, build: Path = Path("current")) -> tuple[int, str]:
+    """Run a command of the build behind the agent's link. Returns its status and its output."""
+    command = [agent.root / build / "bin/registry", *words]
+    environment = os.environ | {"REGISTRY_HTTP_ADDR": agent.http_address}
+    done = subprocess.run(
+        command, cwd=agent.root, env=environment, capture_output=True, text=True, check=False
+    )
+    return done.returncode, done.stdout + done.stderr
+
+
+def repeat_until_yes(agent: AgentProcess, *words: str) -> None:
+    said = [""]
+
+    def says_yes() -> bool:
+        status, said[0] = run_linked(agent, *words)
+        print(f"{agent.name}: {said[0]}", end="")
+        return status == 0
+
+    wait_until(says_yes, lambda: f"a yes from {words}: {said[0]}", seconds=90)
+
+
+class UpgradeByTheManual(Upgrade):
+    """Takes the steps of `upgrade.md` in their order, with the commands of the linked build."""
+
+    def _order(self, version: Version) -> list[AgentProcess]:
+        is_back = version.level == level_of_state(self.client)
+        return self.cluster.agents[:: -1 if is_back else 1]
+
+    def _install(self, version: Version, agent: AgentProcess) -> None:
+        status, said = run_linked(agent, "validate", str(agent.config_dir), build=version.site)
+        assert status == 0, said
+        version.install(agent)
+        repeat_until_yes(agent, "operator", "ok-to-stop", agent.name)
+
+    def _stop(self, agent: AgentProcess) -> None:
+        assert not agent.stop_for_restart()
+
+    def _finish(self, agent: AgentProcess) -> None:
+        repeat_until_yes(agent, "operator", "finish-upgrade")
+
+
 def primary_of(root: Path, version: Version, arguments: Sequence[str] = ()) -> AgentCluster:
     config = CONFIG | config_for(root)
-    secrets = {"secrets": config.pop("secrets")}
+    secrets = {"server": True, "secrets": config.pop("secrets")}  # `validate` sees no flags
     cluster = cluster_of(root, [version] * 4, config, arguments)
     for server in cluster.servers:
         server.write_config("30-secrets.json", secrets)
@@ -271,17 +329,26 @@ def test_from_the_previous_version_and_back(tmp_path: Path, setup: str) -> None:
         asyncio.run(Upgrade(cluster, secondary).run(old, present_version(tmp_path / "new"), 1))
 
 
+@pytest.mark.campaign
+@pytest.mark.timeout(1800)
+def test_from_pip_on_the_oldest_python_to_the_archive_and_back(tmp_path: Path) -> None:
+    old = installed_by_pip(tmp_path / "old", list(FORMER_VERSIONS)[-1], "python3.11")
+    new = unpacked(built_archive(tmp_path / "dist"), tmp_path / "new")
+    with primary_of(tmp_path, old) as cluster:
+        asyncio.run(UpgradeByTheManual(cluster).run(old, new, 1))
+        # Only the link was the reason for the refusal.
+        server = cluster.servers[0]
+        new.install(server)
+        repeat_until_yes(server, "operator", "ok-to-stop", server.name)
+
+
 def use_everything(agent: AgentProcess, app: str) -> None:
     """Use each part that imports late or starts a helper, with the commands of the linked build."""
 
     def run(*words: str, status: int = 0) -> str:
-        command = [agent.root / "current/bin/registry", *words]
-        environment = os.environ | {"REGISTRY_HTTP_ADDR": agent.http_address}
-        done = subprocess.run(
-            command, cwd=agent.root, env=environment, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == status, (words, done.stdout, done.stderr)
-        return done.stdout
+        ended_with, said = run_linked(agent, *words)
+        assert ended_with == status, (words, said)
+        return said
 
     client = agent.client
     file = agent.root / app / app / "default.yaml"

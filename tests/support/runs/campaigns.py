@@ -279,7 +279,7 @@ CAMPAIGNS = {
         _tests("tests/browser/test_scale.py -s"),
     ),
     "upgrade": Campaign(
-        "from the previous version, and to a pretended next one, and back, under load",
+        "from the previous version, from pip to the archive, to a next one, and back, under load",
         _tests(
             "tests/upgrades/test_rolling.py tests/upgrades/test_unfinished_upgrade.py "
             "-s -rs --timeout=1800"

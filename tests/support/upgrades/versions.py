@@ -114,11 +114,13 @@ class Version(NamedTuple):
     """The directory of a build, and its feature level.
 
     It is a virtual environment with the package `registry` at its top, and the tests' libraries.
+    With `is_standalone`, it was installed as on a host, and has libraries of its own.
     """
 
     site: Path
     level: int
     is_pretended: bool = False
+    is_standalone: bool = False
 
     def install(self, agent: AgentProcess) -> None:
         """Move the agent's link `current`. The agent runs this version from its next start."""
@@ -126,6 +128,9 @@ class Version(NamedTuple):
         (agent.root / "next").replace(agent.root / "current")
 
     def is_run_by(self, agent: AgentProcess) -> bool:
+        if self.is_standalone:
+            assert agent.process
+            return f"{self.site.resolve()}/" in Path(f"/proc/{agent.process.pid}/maps").read_text()
         last_start = agent.log_path.read_text().rpartition("sources: ")[2]
         return last_start.startswith(f"{(self.site / 'registry').resolve()}\n")
 
@@ -149,19 +154,46 @@ def present_version(site: Path) -> Version:
     return Version(site, FEATURE_LEVEL)
 
 
-def former_version(site: Path, name: str) -> Version:
-    """The agent and the plugins of a former version, from git's history."""
+def _check_out(name: str, directory: Path, *paths: str) -> int:
+    """Copy the files of a former version from git's history, and return its feature level."""
     commit, level = FORMER_VERSIONS[name]
-    command = ["git", "-C", str(REPOSITORY), "archive", commit, "registry", "plugins"]
+    command = ["git", "-C", str(REPOSITORY), "archive", commit, *paths]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"this clone lacks commit {commit} ({name}): try `git fetch --unshallow`")
-    site.mkdir()
-    subprocess.run(["tar", "-x", "-C", site], input=archive.stdout, check=True)
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    return level
+
+
+def former_version(site: Path, name: str) -> Version:
+    """The agent and the plugins of a former version, from git's history."""
+    level = _check_out(name, site, "registry", "plugins")
     for package in site.glob("plugins/*/registry_*"):
         (site / package.name).symlink_to(package)
     _make_environment(site)
     return Version(site, level)
+
+
+def installed_by_pip(site: Path, name: str, python: str) -> Version:
+    """A former version, installed as `install.md` says. `python` is a name on the path."""
+    if not shutil.which(python):
+        pytest.skip(f"needs {python} on the path")
+    with TemporaryDirectory() as directory:
+        level = _check_out(name, clone := Path(directory, "clone"))
+        subprocess.run([python, "-m", "venv", site], check=True)
+        install = ("install", "--quiet", "--constraint", "constraints.txt")
+        command = [site / "bin/pip", *install, ".", "plugins/registry-backup"]
+        subprocess.run(command, cwd=clone, check=True)
+    return Version(site, level, is_standalone=True)
+
+
+def unpacked(archive: Path, directory: Path) -> Version:
+    """The present version, from its archive for hosts."""
+    directory.mkdir()
+    subprocess.run(["tar", "-xzf", archive, "-C", directory], check=True)
+    (site,) = directory.iterdir()
+    return Version(site, FEATURE_LEVEL, is_standalone=True)
 
 
 def next_version(site: Path) -> Version:
