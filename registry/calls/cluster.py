@@ -13,7 +13,7 @@ from registry.raft.messages import EngineCondition, LogPosition, Peer
 from registry.raft.shell.reports import LogStatus
 from registry.state.acl.declarations import any_token, needs
 from registry.state.operator import AutopilotSettings
-from registry.values.fields.levels import Since
+from registry.values.fields.levels import Advisory, Since
 
 
 class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
@@ -109,14 +109,18 @@ class ServerFacts(msgspec.Struct, frozen=True, array_like=True):
     #: The autopilot settings from the server's config files; None if the token may not see them.
     autopilot: AutopilotSettings | None = None
     default_min_quorum: int = 0
+    #: Those of `peer_addresses` that have not answered a probe. Empty without `FactsCall.probes`.
+    silent: Annotated[tuple[str, ...], Advisory] = ()
 
 
 class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
-    """Asks any server about the cluster."""
+    """Asks any server about the cluster. With `probes`, it first tries to reach the others."""
 
     method = "facts"
     authorize = any_token
     ignores_token = True
+
+    probes: Annotated[bool, Advisory] = False
 
     def visible(self, permissions: Permissions, value: ServerFacts) -> ServerFacts:
         """Hide the Raft configuration, unless the token has operator read or acl write."""
@@ -130,6 +134,7 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
             value.configuration_index,
             configuration=[],
             log=value.log.public(),
+            silent=value.silent,
         )
 
 

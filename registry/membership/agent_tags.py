@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from registry.values.members import Member, MemberStatus
 from registry.values.text.durations import MILLISECOND, format_duration, parse_duration
 from registry.values.wire.format import FORMAT
 
@@ -183,6 +184,16 @@ def restart_grace_s(tags: Mapping[str, str]) -> int:
     """How many seconds a stopping agent has asked the leader to wait for its restart, or 0."""
     text = tags.get(RESTART_TAG, "")
     return min(int(text), RESTART_GRACE_S_MAX) if text.isdecimal() else 0
+
+
+def status_of_silent(server: Member) -> str:
+    """Return the status to show for a server that has just failed to answer.
+
+    Gossip may list it as alive for a minute, because no other server confirms the suspicion.
+    """
+    if server.status is not MemberStatus.ALIVE:
+        return server.status.name.lower()
+    return "restarting" if restart_grace_s(server.tags) else "unreachable"
 
 
 def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:

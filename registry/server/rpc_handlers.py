@@ -34,9 +34,18 @@ from registry.calls.credentials import NO_ISSUER, AuthorityCall, CertificateCall
 from registry.calls.datacenters import DatacentersCall, FireCall, RelayCall
 from registry.calls.dumps import DumpCall
 from registry.calls.upgrades import ClusterLevelCall
-from registry.errors import NotLeader, PermissionDenied, Rejected, Unavailable
+from registry.errors import (
+    ConnectionLost,
+    NotLeader,
+    PermissionDenied,
+    Rejected,
+    TimedOut,
+    Unavailable,
+    Unreachable,
+)
 from registry.raft.membership import ChangeRejected, Remove
 from registry.raft.messages import VotingRole
+from registry.runtime.single_flight import SingleFlight
 from registry.server.cluster.autopilot import Autopilot, min_quorum
 from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, peers_answer
 from registry.server.cluster.readiness import ReadinessProbe, public_problem
@@ -47,6 +56,9 @@ from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
 from registry.state.backup.dump import StateDump
 from registry.state.base import ReadOptions
+
+#: How long a server has to answer a probe. The self-checks give it the same time.
+PROBE_S: Final = 3.0
 
 
 class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,6 +74,8 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
     #: Makes the leader compare all members with the Raft configuration.
     request_pass: Callable[[], None]
     node_name: str
+    #: Concurrent callers share one round of probes, because they need no token.
+    _probes: SingleFlight = msgspec.field(default_factory=SingleFlight)
 
     def handlers(self) -> CallHandlers:
         return {
@@ -79,6 +93,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
         }
 
     async def facts(self, call: FactsCall) -> ServerFacts:
+        silent = await self._probes.join("all", self._silent_servers) if call.probes else ()
         driver = self.consensus
         names = self.members.server_names()
         configuration = driver.configuration
@@ -100,6 +115,19 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
             log=log_status(self.consensus),
             autopilot=self.autopilot.configured,
             default_min_quorum=min_quorum(0, configuration, self.members.cached_servers()),
+            silent=silent,
+        )
+
+    async def _silent_servers(self) -> tuple[str, ...]:
+        """Return the addresses of the servers that do not answer. A refusal is an answer."""
+        ids = [each.id for each in self.consensus.configuration.servers]
+        answers = await self.peers.ask_each(
+            ids, PeersCall(), limit_s=PROBE_S, here=self.peers_answer
+        )
+        return tuple(
+            self.peers.address_of(server_id)
+            for server_id, answer in answers.items()
+            if isinstance(answer, Unreachable | ConnectionLost | TimedOut)
         )
 
     async def cluster_level(self, call: ClusterLevelCall) -> int:

@@ -44,6 +44,7 @@ def test_the_commands_work_without_a_leader_and_name_the_missing_servers(
         wait_until(lambda: len(facts("status").get("Servers", ())) == 3, "three peers", seconds=60)
         for server in lost:
             server.kill()
+        assert "Servers: 1 of 3 alive" in run("status")[1]
         wait_until(lambda: not survivor.client.get("/v1/status/leader").json(), "no leader")
         advice = "Start server2, server3 again"
         wait_until(lambda: advice in run("status")[1], "the names of the lost servers", seconds=60)

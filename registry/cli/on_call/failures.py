@@ -8,6 +8,7 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
 from registry.cli.on_call.reading import Reader
 from registry.cli.responses import decode
+from registry.values.catalog import CRITICAL
 from registry.values.health.capacity import MAINTENANCE
 from registry.values.health.failures import Diagnosis, FailureGroup, Harm
 from registry.values.leases import lease_check_id
@@ -26,7 +27,14 @@ def read_diagnosis(reader: Reader, service: str = "") -> Diagnosis | None:
 def print_failures(
     groups: Sequence[FailureGroup], rows_max: int | None = None, *, names_all: bool = False
 ) -> None:
-    screen.say_section("Failures", [_row(each, names_all=names_all) for each in groups], rows_max)
+    """Print the groups that have lost an instance or a node, and then those that only warn."""
+    for title, has_failed in (("Failures", True), ("Warnings", False)):
+        shown = (each for each in groups if _has_failed(each) is has_failed)
+        screen.say_section(title, [_row(each, names_all=names_all) for each in shown], rows_max)
+
+
+def _has_failed(group: FailureGroup) -> bool:
+    return group.check.status in (CRITICAL, MAINTENANCE) or any(it.lost for it in group.services)
 
 
 def _row(group: FailureGroup, *, names_all: bool) -> tuple[str, list[str]]:

@@ -45,6 +45,8 @@ class Reader:
         self.leader = ""
         #: Why no server has answered, or "".
         self.failure = ""
+        #: Whether the agent has tried the servers in vain. A rate limit is no such failure.
+        self.is_cut_off = False
         self.find_leader()
         if self.failure and needs_server:
             raise CommandError(f"No server answers: {self.failure}; see registry status")
@@ -67,6 +69,7 @@ class Reader:
             if not error.is_transient:
                 raise
             self.leader, self.failure = "", error.text
+            self.is_cut_off = error.is_leaderless
 
     def get(self, path: str, parameters: Mapping[str, Any] | None = None) -> Response:
         try:

@@ -1,8 +1,8 @@
 """Finds out which servers a datacenter has and which are missing, also without a leader.
 
-The Raft configuration says which servers count, and gossip which are alive. A token without
-operator:read sees only the addresses in the Raft configuration. A token without node:read sees no
-names.
+The Raft configuration says which servers count, and gossip which are alive. Gossip is slow to
+notice a failure, so a server must also answer a probe. A token without operator:read sees only the
+addresses in the Raft configuration. A token without node:read sees no names.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from registry.cli.on_call.capacity import Histories, past_of
 from registry.cli.on_call.reading import Reader
 from registry.cli.output import STATUS_NAMES
 from registry.cli.responses import decode
+from registry.membership.agent_tags import status_of_silent
 from registry.values.catalog import CRITICAL, SERF_CHECK_ID
 from registry.values.health.capacity import Fact
 from registry.values.members import Member
@@ -23,13 +24,17 @@ from registry.values.members import Member
 ALIVE = "alive"
 UNHEALTHY = "unhealthy"
 UNKNOWN = "unknown"
+UNREACHABLE = "unreachable"
+RESTARTING = "restarting"
 
 
 class ServerState(Fact, frozen=True):
     """A server and its status. `name` may be "".
 
     `status` is the gossip status, "unhealthy" if autopilot says so of a live server, "missing" if
-    gossip does not list the server, or "unknown" if the token may not read it.
+    gossip does not list the server, or "unknown" if the token may not read it. A server that
+    gossip lists as alive, but that does not answer, is "unreachable" or "restarting" (if it has
+    announced that).
     """
 
     name: str
@@ -77,6 +82,7 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     is_gossip_blocked = reader.leader and (
         STATUS_NAMES[of_leader.status] == "failed" if of_leader else not answer.incomplete
     )
+    silent = () if reader.failure else _read_silent(reader)
     found = []
     for peer in _read_peers(reader, members):
         member = by_id.get(peer.id) if peer.id else by_address.get(peer.address)
@@ -87,7 +93,8 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
         else:
             name = member.name
             address = _address(member)
-            status = STATUS_NAMES[member.status]
+            is_silent = reader.is_cut_off or address in silent
+            status = status_of_silent(member) if is_silent else STATUS_NAMES[member.status]
         if is_gossip_blocked and status in ("failed", "missing"):
             if address == reader.leader or peer.id in healthy:
                 status = ALIVE
@@ -98,6 +105,12 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
         since = past_of(histories, name, SERF_CHECK_ID, CRITICAL).since
         found.append(ServerState(name, address, address == reader.leader, status, since))
     return sorted(found, key=lambda each: (not each.is_missing, each.title))
+
+
+def _read_silent(reader: Reader) -> Sequence[str]:
+    """Return the addresses of the servers that do not answer a probe of another server."""
+    probed = reader.part("whether servers answer", "/v1/internal/ui/leader", {"probe": True})
+    return decode((probed or {}).get("Silent", []), list[str])
 
 
 def _read_peers(reader: Reader, members: Sequence[Member]) -> list[_Peer]:

@@ -17,7 +17,14 @@ from registry.cli.on_call.comparison import has_difference, print_comparison, re
 from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
-from registry.cli.on_call.servers import UNHEALTHY, UNKNOWN, ServerState, read_servers
+from registry.cli.on_call.servers import (
+    RESTARTING,
+    UNHEALTHY,
+    UNKNOWN,
+    UNREACHABLE,
+    ServerState,
+    read_servers,
+)
 from registry.cli.responses import decode
 from registry.client import ApiError
 from registry.values.catalog import CRITICAL, WARNING
@@ -119,7 +126,10 @@ def _read_report(reader: Reader) -> Report:
     found = triage(services or (), nodes)
     if any(msgspec.structs.astuple(found)):
         found = read_diagnosis(reader) or found
-    if reader.leader:  # ask again: a new leader may have been elected during the reads
+    findings = _read_findings(reader)
+    # Faulty files are among the findings.
+    not_synced = [each for each in blocked.read_blocked(reader) if each.kind not in HOST_FAULTS]
+    if reader.leader:  # ask again: the leader may have changed during the reads
         reader.find_leader()
     servers = read_servers(reader, histories)
     comparison, comparison_error = read_comparison(reader)
@@ -131,10 +141,9 @@ def _read_report(reader: Reader) -> Report:
         servers=servers,
         problems=_server_problems(reader, [each for each in servers if each.name not in answering]),
         services=None if services is None else len(services),
-        findings=_read_findings(reader),
+        findings=findings,
         absent_nodes=absent,
-        # Faulty files are among the findings.
-        not_synced=[each for each in blocked.read_blocked(reader) if each.kind not in HOST_FAULTS],
+        not_synced=not_synced,
         out_of_service=[] if reader.failure else out_of_service.read_all(reader, histories),
         comparison=comparison,
         comparison_error=comparison_error,
@@ -174,14 +183,25 @@ def _read_findings(reader: Reader) -> list[Finding]:
 
 def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:
     problems = [f"No server answers this agent: {reader.failure}."] if reader.failure else []
-    if missing := ", ".join(each.title for each in servers if each.is_missing):
-        problems.append(f"Start {missing} again, with the same data directory.")
-    elif not reader.leader and (not servers or any(each.status == UNKNOWN for each in servers)):
-        problems.append("`registry members` shows failed servers to a token with node:read.")
-    elif not reader.leader:
-        problems.append("No server is known to have failed. Look at the logs of the servers.")
-    if missing and not reader.leader:
-        problems.append('If that is impossible, see "Lost quorum" in `registry docs operations`.')
+    missing = [each for each in servers if each.is_missing]
+    if down := ", ".join(it.title for it in missing if it.status not in (UNREACHABLE, RESTARTING)):
+        problems.append(f"Start {down} again, with the same data directory.")
+    if silent := ", ".join(each.title for each in missing if each.status == UNREACHABLE):
+        problems.append(
+            f"No answer from {silent}. If a server has stopped, start it again with the same data "
+            "directory. If it runs, check its host and the network."
+        )
+    if not reader.leader:
+        if down or silent:
+            problems.append(
+                'If a majority cannot return, see "Lost quorum" in `registry docs operations`.'
+            )
+        elif missing:
+            problems.append("Wait for the servers that have announced a restart.")
+        elif not servers or any(each.status == UNKNOWN for each in servers):
+            problems.append("`registry members` shows failed servers to a token with node:read.")
+        else:
+            problems.append("No server is known to have failed. Look at the logs of the servers.")
     if unhealthy := ", ".join(each.title for each in servers if each.status == UNHEALTHY):
         problems.append(
             f"Autopilot reports {unhealthy} as unhealthy: see `registry operator autopilot state`."
@@ -204,9 +224,12 @@ def _print_report(report: Report, rows_max: int | None) -> None:
     if report.services is None:
         screen.say("Services: unknown", screen.YELLOW)
     else:
-        failing = sum(each.status in (CRITICAL, WARNING) for each in report.failing_services)
-        flapping = len(report.failing_services) - failing
+        failing = sum(bool(each.critical or not each.healthy) for each in report.failing_services)
+        notable = sum(each.status in (CRITICAL, WARNING) for each in report.failing_services)
+        flapping = len(report.failing_services) - notable
         text = f"Services: {report.services} registered, {failing or 'none'} failing"
+        if warning := notable - failing:
+            text += f", {warning} with warnings"
         screen.say(f"{text}, {flapping} flapping" if flapping else text)
     _print_findings(report.findings, rows_max)
     print_failures(report.failures, rows_max, names_all=rows_max is None)
@@ -247,7 +270,8 @@ def _print_servers(servers: Sequence[ServerState]) -> None:
         screen.say("Servers: unknown", screen.YELLOW)
     rows = []
     for each in servers:
-        style = screen.RED if each.is_missing else screen.YELLOW if each.status == UNHEALTHY else ""
+        is_mild = each.status in (UNHEALTHY, RESTARTING)
+        style = screen.YELLOW if is_mild else screen.RED if each.is_missing else ""
         remark = "leader" if each.leader else screen.since(each.since)
         rows.append((style, [each.name or "-", each.address, each.status, remark]))
     screen.say_table(rows, "  ")

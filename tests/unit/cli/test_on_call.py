@@ -144,12 +144,14 @@ def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunComma
         ["service payments", "0 of 2 healthy"],
         ["service api", "2 of 3 healthy"],
         ["service web", "3 of 6 healthy"],
+        ["Warnings:"],
         ["service cache", "1 of 1 healthy"],
         ["Not synced to the catalog:"],
         ["test-node", "service tokenless"],
         ["Out of service:"],
         ["node planned", 'in maintenance, reason "new kernel"'],
     ]
+    assert "4 failing, 1 with warnings" in done.out
     assert "node maintenance: new kernel" in done.out
     assert "refused; 1 in maintenance" in done.out
     facts = json.loads(run("status", "-format=json").out)
@@ -397,6 +399,29 @@ def test_without_any_server_gossip_names_them(cli: RunCommand, stub: Stub) -> No
     assert (done.status, "Servers: 0 of 1 alive" in done.out) == (2, True)
     assert "Start failed again" in done.out
     assert cli("health") == (1, "", "No server answers: No cluster leader; see registry status\n")
+
+
+@pytest.mark.parametrize(
+    ("refusal", "tags", "state"),
+    [
+        pytest.param((500, b"No cluster leader"), {}, "unreachable", id="killed"),
+        pytest.param((500, b"No cluster leader"), {"restart": "60"}, "restarting", id="announced"),
+        pytest.param((429, b"RPC rate limit exceeded"), {}, "alive", id="not asked"),
+    ],
+)
+def test_gossip_does_not_speak_for_servers_that_do_not_answer(
+    cli: RunCommand, stub: Stub, refusal: tuple[int, bytes], tags: dict[str, str], state: str
+) -> None:
+    tags = {"role": "consul", "port": "8300", **tags}
+    member = {"Name": "s1", "Addr": "10.0.0.1", "Port": 8301, "Status": 1, "Tags": tags}
+    stub.answers["GET /v1/status/leader"] = refusal
+    stub.answer("GET /v1/agent/members", [member])
+    out = cli("status").out
+    assert ["s1", "10.0.0.1:8300", state] in cells(out)
+    assert f"Servers: {int(state == 'alive')} of 1 alive" in out
+    assert ("No answer from s1." in out) is (state == "unreachable")
+    assert ("No server is known to have failed" in out) is (state == "alive")
+    assert json.loads(cli("status", "-format=json").out)["Servers"][0]["Status"] == state
 
 
 def test_servers_that_the_leader_hears_are_alive_without_gossip() -> None:

@@ -13,8 +13,10 @@ from registry.calls.cluster import FactsCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.http import subjects
 from registry.http.api import ApiRequest, Routes
+from registry.http.operations import QueryFlag
 from registry.http.requests.params import CONSISTENCY, DATACENTER
 from registry.membership.addresses import format_address
+from registry.membership.agent_tags import status_of_silent
 from registry.raft.shell.reports import NEVER_MS, LogStatus
 from registry.state.base import ReadOptions
 from registry.state.recent_queries import ChangedAfter
@@ -24,12 +26,18 @@ routes = Routes(is_namespaced=True)
 
 _ANY_AGE = ReadOptions(mode="stale", max_stale_ms=NEVER_MS)
 
-_PeerStatus = Literal["alive", "leaving", "left", "failed", "missing", "unknown"]
+_PeerStatus = Literal[
+    "alive", "leaving", "left", "failed", "unreachable", "restarting", "missing", "unknown"
+]
 _Cause = Literal["quorum", "engine", "takeover", "refusal", "no-server"]
 
 
 class PeerObject(ApiObject, frozen=True):
-    """A server. `Status` is its gossip status, "missing" if gossip lacks it, or "unknown"."""
+    """A server. `Status` is its gossip status, "missing" if gossip lacks it, or "unknown".
+
+    A server that gossip lists as alive, but that does not answer, is "unreachable". If it has
+    announced a restart, it is "restarting".
+    """
 
     name: str
     address: str
@@ -52,10 +60,16 @@ class OutageObject(ApiObject, frozen=True):
 
 
 class LeaderObject(ApiObject, frozen=True):
+    """`Silent` has the addresses of the servers that have not answered `?probe`."""
+
     outage: OutageObject | None
+    silent: list[str]
 
 
-@routes.get("/v1/internal/ui/leader", DATACENTER, *CONSISTENCY)
+_PROBE = QueryFlag("probe", "Try to reach each server, for up to 3 s.")
+
+
+@routes.get("/v1/internal/ui/leader", _PROBE, DATACENTER, *CONSISTENCY)
 async def leader(request: ApiRequest) -> LeaderObject:
     """Return why there is no leader; `Outage` is null if there is one.
 
@@ -63,16 +77,25 @@ async def leader(request: ApiRequest) -> LeaderObject:
     and must ask an agent in the same datacenter.
     """
     request.declare(subjects.of_paths("/v1/status/leader", "/v1/status/peers"))
+    # Ask without a token. To resolve a token, a follower would wait for the leader it has lost.
+    caller = replace(request.caller, token="")
     try:
-        # Ask without a token. To resolve a token, a follower would wait for the leader it has lost.
-        facts = await replace(request.caller, token="").ask(FactsCall())
+        facts = await caller.ask(FactsCall())
+        if facts.leader_address and not _PROBE.of(request):
+            return LeaderObject(None, [])
+        servers = await _servers(request, facts.peer_addresses)
+        # One server has just answered. Probe only if the caller would see another one as alive.
+        if sum(each.status == "alive" for each in servers) > 1:
+            facts = await caller.ask(FactsCall(probes=True))
+            servers = await _servers(request, facts.peer_addresses, facts.silent)
     except NoLeader:
-        return LeaderObject(OutageObject("no-server", "", None, await _servers(request, None)))
+        return LeaderObject(OutageObject("no-server", "", None, await _servers(request, None)), [])
+    silent = [each.address for each in servers if each.name and each.address in facts.silent]
     if facts.leader_address:
-        return LeaderObject(None)
+        return LeaderObject(None, silent)
     engine = facts.log.engine if facts.log.is_on_engine else ""
-    servers = await _servers(request, facts.peer_addresses)
-    return LeaderObject(OutageObject(_cause(facts.log), engine, await _age_ms(request), servers))
+    outage = OutageObject(_cause(facts.log), engine, await _age_ms(request), servers)
+    return LeaderObject(outage, silent)
 
 
 def _cause(log: LogStatus) -> _Cause:
@@ -92,12 +115,17 @@ async def _age_ms(request: ApiRequest) -> int | None:
     return None if found.last_contact_ms >= NEVER_MS else found.last_contact_ms
 
 
-async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list[PeerObject]:
-    """Describe the servers at `addresses`; if None, all that the token sees in gossip."""
+async def _servers(
+    request: ApiRequest, addresses: Sequence[str] | None, silent: Sequence[str] = ()
+) -> list[PeerObject]:
+    """Describe the servers at `addresses`, of which those in `silent` have not answered.
+
+    None means that no server has answered. Then describe all that the token sees in gossip.
+    """
     members = _by_address(request.agent.membership.members())
     permissions = await _permissions_for_members(request)
     shown = {
-        address: PeerObject(each.name, address, cast("_PeerStatus", each.status.name.lower()))
+        address: _peer(each, address, is_silent=addresses is None or address in silent)
         for address, each in members.items()
         if permissions.allows("node", each.name, "read")
     }
@@ -107,6 +135,11 @@ async def _servers(request: ApiRequest, addresses: Sequence[str] | None) -> list
     # it.
     other: _PeerStatus = "missing" if shown and len(shown) == len(members) else "unknown"
     return [shown.get(address) or PeerObject("", address, other) for address in addresses]
+
+
+def _peer(member: Member, address: str, *, is_silent: bool) -> PeerObject:
+    status = status_of_silent(member) if is_silent else member.status.name.lower()
+    return PeerObject(member.name, address, cast("_PeerStatus", status))
 
 
 def _by_address(members: Iterable[Member]) -> dict[str, Member]:
