@@ -7,7 +7,8 @@ state, take a `registry.agent.caller.Caller`.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -23,12 +24,19 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.view import Views
 from registry.config.flags import AgentFlags
 from registry.config.reload_plan import ReloadReport
+from registry.config.validation_report import Finding, of_warning, warning_lines
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
 from registry.raft.shell.reports import LogStatus
+from registry.runtime.log_limiter import LogLimiter
 from registry.server.reading.cache_validator import CacheValidator
 
+logger = logging.getLogger("registry.agent")
+
 T = TypeVar("T")
+
+#: Most warnings about registrations in a minute.
+WARNINGS_MAX = 20
 
 
 @dataclass(slots=True, frozen=True)
@@ -139,6 +147,12 @@ class AgentFacade:
     metrics: Metrics = field(default_factory=Metrics)
     events: LocalEvents = field(default_factory=LocalEvents)
     _parts: dict[type, Any] = field(default_factory=dict, repr=False)
+    _warnings: LogLimiter = field(default_factory=lambda: LogLimiter(WARNINGS_MAX), repr=False)
+
+    def warn_of_registration(self, warnings: Iterable[str | Finding]) -> None:
+        """Log each warning at most once a minute, because a client may register again and again."""
+        for line in filter(self._warnings.admits, warning_lines(map(of_warning, warnings))):
+            logger.warning("%s", line)
 
     def part(self, kind: type[T]) -> T:
         """Return this agent's single instance of `kind`, which is created at the first call.

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from registry.agent.checks.tcp import split_address
 from registry.config.check_types import check_key, schedules, syntax_of
 from registry.config.definition_reader import read_check, read_service, read_watch
-from registry.config.definition_rules import STATUSES, check_error
+from registry.config.definition_rules import STATUSES, address_warnings, check_error
 from registry.config.dialects import FILE
 from registry.config.files import ConfigSource
 from registry.config.formats import repeated_keys
@@ -72,7 +72,8 @@ class Linter:
     def _service(self, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         service = read_service(given, source="file", check_types=self._types)
         yield from _placeholders(given, "name", "id", "address", "token")
-        if not _PLACEHOLDER.search(service.address) and not _is_host(service.address):
+        is_reported = _PLACEHOLDER.search(service.address) or address_warnings("", service.address)
+        if not is_reported and not _is_host(service.address):
             yield _Mistake("address", 'must be only a host name or an IP; put the port in "port"')
         if service.port < 0:
             yield _Mistake("port", "is negative; write a port from 1 to 65535")

@@ -19,6 +19,7 @@ from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.enums import KnownStatus
 from registry.errors import ConfigError, TooLarge
+from registry.redaction import redact_urls
 from registry.values.catalog import (
     PORT_MAX,
     CheckSpec,
@@ -41,8 +42,13 @@ EXPECTED_TEXT_LENGTH_MAX = 1024
 #: Most warnings about the tags of one service, so that hundreds of tags do not fill the log.
 _TAG_WARNINGS_MAX = 3
 
+#: Most characters of an address or a name that a warning about the address repeats.
+_SHOWN_MAX = 100
+
 STATUSES: tuple[KnownStatus, ...] = ("passing", "warning", "critical")
 
+#: A host and a port, or a URL. An IPv6 address has a port only after its closing bracket.
+_PORT_OR_URL = re.compile(r"(\[[^\]]*\]|[^:/]*):\d+(/|$)|(?!unix:)[A-Za-z][\w+.-]*://")
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
 
 
@@ -220,11 +226,23 @@ def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
             f"service name {service.name!r} may not be found in DNS: a service {other!r} with the "
             f"tag {tag!r} would have the same name, and take precedence"
         )
+    warnings += address_warnings(service.name, service.address)
     if "SidecarService" in (service.connect or ()):
         what = f"connect.sidecar_service of service {service.name!r}"
         reason = "no sidecar is registered, because there is no service mesh"
         warnings.append(Finding(Verdict.NO_EFFECT, what, reason))
     return warnings
+
+
+def address_warnings(service_name: str, address: str) -> list[str]:
+    """Return a warning if a service's address has a port or is a URL. DNS would answer it as is."""
+    if not _PORT_OR_URL.match(address):
+        return []
+    shown = redact_urls(address)[:_SHOWN_MAX]
+    return [
+        f"address {shown!r} of service {service_name[:_SHOWN_MAX]!r} cannot be used in DNS: "
+        'write only a host name or an IP, and put the port in "port"'
+    ]
 
 
 def dns_warnings(what: str, *names: str) -> Iterator[str]:

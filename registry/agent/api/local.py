@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -17,13 +16,10 @@ from registry.agent.local.permissions import LocalPermissions
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import STATUSES, service_warnings, validate_service
-from registry.config.validation_report import of_warning, warning_lines
 from registry.enums import is_one_of
 from registry.errors import CommandRefused, ConfigError, Rejected
 from registry.values.catalog import Service
 from registry.values.definitions import ServiceDefinition
-
-logger = logging.getLogger("registry.agent")
 
 
 class AgentServices(msgspec.Struct, frozen=True):
@@ -86,8 +82,7 @@ class AgentServices(msgspec.Struct, frozen=True):
             await agent.local.add_service(
                 service, replace_checks=True, is_stored=False, authorize=partial(authorize, service)
             )
-            for warning in warning_lines(map(of_warning, service_warnings(service))):
-                logger.warning("%s", warning)
+            agent.warn_of_registration(service_warnings(service))
             await agent.sync.flush(*checks)
 
         try:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import logging
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -27,7 +26,6 @@ from registry.api_objects.base import ApiObject
 from registry.config.definition_bodies import transformed
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
-from registry.config.validation_report import of_warning, warning_lines
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
 from registry.http.endpoints.misdirected import ELSEWHERE, validate_right_agent
@@ -70,9 +68,6 @@ from registry.values.definitions import ServiceDefinition
 from registry.values.sizes.limits import printable
 from registry.values.steering import adjusted, drain_check
 from registry.values.watch_types import NO_DEFINITION
-
-#: The logger of `registry.agent`, which also logs warnings about definitions from files.
-logger = logging.getLogger("registry.agent")
 
 routes = Routes(is_namespaced=True)
 
@@ -440,8 +435,7 @@ async def register(request: ApiRequest) -> ApiResponse:
         origin=sync_origin(request),
     )
     await change_local(request, add, *definition.checks)
-    for warning in warning_lines(map(of_warning, service_warnings(definition))):
-        logger.warning("%s", warning)
+    request.agent.warn_of_registration(service_warnings(definition))
     return ApiResponse(headers=[(NODE_ADDRESS_HEADER, request.agent.config.advertise_addr)])
 
 

@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from registry.config.definition_rules import address_warnings
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, SuccessResponse, argument, rejections
 from registry.http.reads import (
@@ -111,6 +112,8 @@ async def register(request: ApiRequest) -> ApiResponse:
     request = in_datacenter(request, command.datacenter)
     is_done = await write(request, with_origin(request, command))
     warn_unless_in_dns(command.node, command.service.name if command.service else "")
+    if service := command.service:
+        request.agent.warn_of_registration(address_warnings(service.name, service.address))
     checks = (
         replace(each, node=command.node, check_id=each.check_id or each.name)
         for each in command.checks
