@@ -42,6 +42,7 @@ class PluginObject(TypedDict):
     Permissions: list[str]
     NeedsRestart: list[str]
     Errors: list[str]
+    LoadError: str
     ErrorCount: int
     Calls: int
     TimeMs: float

@@ -83,10 +83,18 @@ def installed_copies(directories: Sequence[Path]) -> tuple[str, ...]:
 
 
 def in_directories(directories: Sequence[Path]) -> Iterator[FoundPlugin]:
-    """Every module and package in the directories, except `_*`, `.*` and pytest's conftest."""
+    """Every module and package in the directories, except `_*`, `.*` and pytest's conftest.
+
+    A `.py` file in place of a directory is one plugin.
+    """
     for directory in directories:
+        if directory.suffix == ".py" and directory.is_file():
+            path = directory.absolute().parent if directory.stem == "__init__" else directory
+            yield FoundPlugin(path.stem, str(directory), "", partial(_import, directory, path))
+            continue
         if not directory.is_dir():
-            raise ConfigError(f"{directory} is not a directory", field="plugin-dir")
+            reason = f"{directory} is not a directory or a .py file"
+            raise ConfigError(reason, field="plugin-dir")
         for path in sorted(directory.iterdir()):
             if path.name.startswith(("_", ".")) or path.name == "conftest.py":
                 continue

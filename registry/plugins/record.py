@@ -415,6 +415,7 @@ class PluginRecord:
             "Permissions": [rule.text for rule in self.permissions.rules],
             "NeedsRestart": list(self.needs_restart),
             "Errors": list(self.errors),
+            "LoadError": next(iter(self.load_errors.copy().values()), ""),
             "ErrorCount": self.errors_total,
             "Calls": self.calls,
             "TimeMs": round(self.seconds * 1000, 3),

@@ -34,6 +34,7 @@ _PREFIX = "registry_"
 _HOOKS_MIN = 20
 #: The assumed terminal size for a pipe: so wide that each plugin stays on one line.
 _NO_TERMINAL = (1 << 16, 24)
+_NOT_LOADED = "failed to load"
 _DISABLED = "disabled: it is in plugins.disable, or missing from plugins.enable"
 
 
@@ -57,6 +58,12 @@ def plugins_list(call: Invocation) -> None:
         print_json(found)
         return
     print(listing(found, shutil.get_terminal_size(fallback=_NO_TERMINAL).columns), flush=True)
+    for each in found:
+        if reason := each.get("LoadError"):
+            warn(
+                f"The plugin {each['Name']} {_NOT_LOADED}: {reason}\n"
+                "Repair it and restart the agent, or list it in plugins.disable."
+            )
     if not found:
         warn("The agent has no installed plugins. Add -all to list the built-in ones.")
 
@@ -81,6 +88,8 @@ def listing(plugins: Sequence[PluginObject], width: int) -> str:
     used = sum(max(len(row[at]) for row in lines + rows) + 2 for at in range(4))
     for row, plugin in zip(rows, plugins, strict=True):
         text = ", ".join(hook.removeprefix(_PREFIX) for hook in plugin["Hooks"])
+        if plugin.get("LoadError"):
+            text = f"({_NOT_LOADED}) {text}"
         none = "(disabled)" if plugin.get("Disabled") else "-"
         first, *more = textwrap.wrap(text, max(width - used, _HOOKS_MIN)) or [none]
         lines += [[*row, first], *(["", "", "", "", line] for line in more)]
@@ -106,6 +115,7 @@ def _describe(plugin: PluginObject) -> None:
         ["Version", plugin["Version"] or "-"],
         ["Source", plugin["Source"]],
         *([["State", _DISABLED]] if plugin.get("Disabled") else []),
+        *([["State", _NOT_LOADED]] if plugin.get("LoadError") else []),
         ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in total"],
         *_settings(plugin),
         *(["Permission", rule] for rule in plugin.get("Permissions", ())),
@@ -128,10 +138,10 @@ def _settings(plugin: PluginObject) -> list[list[str]]:
     return [["Setting", f"{name} = {json.dumps(value)}"] for name, value in settings.items()]
 
 
-@command("plugins check [options] [DIRECTORY...]", FORMAT, http="", flags_anywhere=True)
+@command("plugins check [options] [PATH...]", FORMAT, http="", flags_anywhere=True)
 def check(call: Invocation) -> int:
-    """Loads the installed plugins and those in the given directories, as an agent would.
-    Shows them with all their contributions; with directories, only theirs and any with errors.
+    """Loads the installed plugins and the given directories or .py files, as an agent would.
+    Shows them with all their contributions; with paths, only theirs and any with errors.
     Opens their storage engines in a temporary directory. Exits with status 1 if one of them
     has errors.
     """

@@ -196,6 +196,16 @@ def test_plugins_check(cli: RunCommand, plugin_dir: Path) -> None:
     assert "out of order" in bad.out
 
 
+def test_plugins_check_takes_one_file(cli: RunCommand, plugin_dir: Path) -> None:
+    (plugin_dir / "broken.py").write_text(BROKEN)
+    good = cli("plugins", "check", str(plugin_dir / "moon.py"))
+    assert (good.status, "Name     moon\n" in good.out, "broken" in good.out) == (0, True, False)
+    bad = cli("plugins", "check", str(plugin_dir / "broken.py"))
+    assert (bad.status, "out of order" in bad.out) == (1, True)
+    absent = cli("plugins", "check", str(plugin_dir / "mon.py"))
+    assert (absent.status, "mon.py is not a directory or a .py file" in absent.err) == (1, True)
+
+
 ROUTES = """
 from registry.hooks import HttpRoute, hookimpl
 from starlette.routing import Route

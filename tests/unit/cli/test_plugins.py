@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -143,6 +144,21 @@ def test_built_in_plugins_are_listed_on_request(cli: RunCommand, stub: Stub) -> 
     stub.answer("GET /v1/agent/plugins", [dns])
     assert names() == []  # scripts take each line after the first for a plugin
     assert "Add -all" in cli("plugins", "list").err
+
+
+def test_a_plugin_that_failed_to_load_is_named(cli: RunCommand, stub: Stub, tmp_path: Path) -> None:
+    (tmp_path / "broken.py").write_text("import no_such_library")
+    with closing(collection.Plugins.load([tmp_path], builtins={})) as plugins:
+        loaded = [each for each in plugins.report() if each["Name"] == "broken"]
+    stub.answer("GET /v1/agent/plugins", [*loaded, plugin("flaky", "start", ErrorCount=1)])
+    done = cli("plugins", "list")
+    assert [line.split(None, 4)[::4] for line in done.out.splitlines()[1:]] == [
+        ["broken", "(failed to load)"],
+        ["flaky", "start"],
+    ]
+    assert "broken failed to load: ModuleNotFoundError: No module named 'no_such_" in done.err
+    assert "flaky failed to load" not in done.err
+    assert "State    failed to load" in cli("plugins", "info", "broken").out
 
 
 def test_a_disabled_plugin_is_shown_as_disabled(cli: RunCommand, stub: Stub) -> None:
