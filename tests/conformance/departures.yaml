@@ -134,6 +134,11 @@
     en-check: {20: *unknown_id}
     en-maintenance: {7: *unknown_id}
 
+- what: After `Invalid wait time` and `Invalid max_stale value` follows how to write a duration
+  why: The usual mistake is a number without its unit
+  appends: |-
+    (?P<to>Invalid (wait time|max_stale value "[^"]*")): write a number with its unit, such as 5s or 2m
+
 - what: The 404 for an unknown path has a text
   why: Today's Consul has it, and the tests of Terraform's provider read it
   cases:

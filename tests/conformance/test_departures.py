@@ -24,7 +24,8 @@ def test_each_departure_changes_recorded_steps() -> None:
     steps = {case["name"]: case["steps"] for area in areas for case in area["cases"]}
     for departure in DEPARTURES:
         adds = departure.get("adds")
-        assert extended_objects(areas, adds) if adds else departure["cases"], departure["what"]
+        changes = departure.get("cases") or departure.get("appends")
+        assert extended_objects(areas, adds) if adds else changes, departure["what"]
         for name, changed in departure.get("cases", {}).items():
             for number, changes in changed.items():
                 recorded = steps[name][number - 1]

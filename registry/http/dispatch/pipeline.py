@@ -31,6 +31,7 @@ from registry.agent.acl.tokens import AgentTokens
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
+from registry.config.web_ui import serves_ui, ui_path
 from registry.errors import PermissionDenied, TooLarge, WaitedTooLong
 from registry.http.api import (
     ApiRequest,
@@ -303,7 +304,13 @@ class RequestPipeline:
                 return text_response(NOT_REDIRECTED, 400)
             moved = location(target, incoming.query)
             return redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
-        if names := ", ".join(self.agent.plugins.disabled_features()):
+        config = self.agent.config
+        disabled = self.agent.plugins.disabled_features()
+        is_for_ui = f"{decode_path(incoming.raw_path)}/".startswith(ui_path(config))
+        if is_for_ui and not serves_ui(config) and "console" not in disabled:
+            text = "The web UI is off: start this agent with -ui, or set ui_config.enabled"
+            return text_response(text, 404)
+        if names := ", ".join(disabled):
             text = f"Unknown path. This agent's plugins.disable turns off these features: {names}"
             response = text_response(text, 404)
             response.headers.append((ERROR_HEADER, "feature-off"))

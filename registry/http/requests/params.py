@@ -119,12 +119,13 @@ INDEX: Final = Parsed(
     parse=parse_uint,
     invalid=ErrorResponse(400, "Invalid index"),
 )
+_WITH_UNIT = "write a number with its unit, such as 5s or 2m"
 WAIT: Final = Parsed(
     "wait",
     "Maximum time to block, such as `10s` or `5m`.",
     DURATION,
     parse=lru_cache(maxsize=32)(parse_duration),  # a client sends the same value each time
-    invalid=ErrorResponse(400, "Invalid wait time"),
+    invalid=ErrorResponse(400, f"Invalid wait time: {_WITH_UNIT}"),
 )
 STALE: Final = QueryFlag("stale", "Allow any server to respond, possibly with stale data.")
 CONSISTENT: Final = QueryFlag(
@@ -138,7 +139,7 @@ MAX_STALE: Final = Parsed(
     "Like `stale`, but the data must not be older than this.",
     DURATION,
     parse=parse_duration,
-    invalid=ErrorResponse(400, 'Invalid max_stale value "…"'),
+    invalid=ErrorResponse(400, f'Invalid max_stale value "…": {_WITH_UNIT}'),
 )
 CACHED: Final = QueryFlag("cached", "Use the agent's cache; `X-Cache` is HIT or MISS.")
 CACHE_CONTROL: Final = Parameter(

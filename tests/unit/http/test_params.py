@@ -24,6 +24,8 @@ from registry.testing.serving import make_facade
 
 SECOND = 1_000_000_000
 
+UNIT = ": write a number with its unit, such as 5s or 2m"
+
 
 def request(
     query: bytes = b"", path: str = "/v1/kv/a", config: AgentConfig | None = None, **headers: str
@@ -126,15 +128,15 @@ def test_discovery_may_be_stale_by_configuration(query: bytes, path: str, mode: 
             400,
             "Cannot specify ?cached with ?consistent, conflicting semantics.",
         ),
-        (b"max_stale=abc", {}, 400, 'Invalid max_stale value "abc"'),
-        (b"max_stale=5", {}, 400, 'Invalid max_stale value "5"'),
+        (b"max_stale=abc", {}, 400, 'Invalid max_stale value "abc"' + UNIT),
+        (b"max_stale=5", {}, 400, 'Invalid max_stale value "5"' + UNIT),
         (b"index=x", {}, 400, "Invalid index"),
         (b"index=-1", {}, 400, "Invalid index"),
         (b"index=1_0", {}, 400, "Invalid index"),
         (b"index=18446744073709551616", {}, 400, "Invalid index"),
-        (b"wait=x", {}, 400, "Invalid wait time"),
-        (b"wait=1", {}, 400, "Invalid wait time"),
-        (b"max_stale=%22%5C", {}, 400, 'Invalid max_stale value "\\"\\\\"'),
+        (b"wait=x", {}, 400, "Invalid wait time" + UNIT),
+        (b"wait=1", {}, 400, "Invalid wait time" + UNIT),
+        (b"max_stale=%22%5C", {}, 400, 'Invalid max_stale value "\\"\\\\"' + UNIT),
         (b"dc=nowhere", {}, 500, "No path to datacenter"),
         (b"dc=DC1", {}, 500, "No path to datacenter"),
         (

@@ -56,7 +56,9 @@ async def test_the_root_redirects_to_the_ui(method: str, ours: Path) -> None:
 
 async def test_without_the_ui_there_are_no_files(ours: Path) -> None:
     async with browser() as client:
-        assert (await client.get("/ui/")).status_code == 404
+        for path in ("/ui", "/ui/", "/ui/services", "/uix"):
+            answer = await client.get(path)
+            assert (answer.status_code, "with -ui" in answer.text) == (404, path != "/uix")
 
 
 @pytest.mark.parametrize(

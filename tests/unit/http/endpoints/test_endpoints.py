@@ -542,7 +542,7 @@ async def test_keyring(
     ("query", "status", "text"),
     [
         ("index=x", 400, "Invalid index"),
-        ("wait=1", 400, "Invalid wait time"),
+        ("wait=1", 400, "Invalid wait time: write a number with its unit, such as 5s or 2m"),
         (
             "stale&consistent",
             400,

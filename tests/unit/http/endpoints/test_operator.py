@@ -32,7 +32,7 @@ def api() -> Handlers:
     ("query", "status", "text"),
     [
         ("index=x", 400, "Invalid index"),
-        ("wait=x", 400, "Invalid wait time"),
+        ("wait=x", 400, "Invalid wait time: write a number with its unit, such as 5s or 2m"),
         (
             "stale&consistent",
             400,
