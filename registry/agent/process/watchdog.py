@@ -28,6 +28,7 @@ from registry.errors import (
     DiskFull,
     DuplicateServer,
     OtherFormat,
+    PluginError,
     RegistryError,
     StorageError,
 )
@@ -121,6 +122,8 @@ def exit_reason(cause: Exception) -> str:
             f"{text}: check the disk of the data directory, then start the agent again; "
             "no acknowledged write is lost"
         )
+    if isinstance(cause, PluginError):
+        return f"{text}: see the log, then repair the plugin or what it depends on"
     if isinstance(cause, RegistryError):
         return f"{text}: start the agent again, and report this if it happens again"
     return f"{type(cause).__name__}: {text}: this is a bug; the traceback is in the log"
