@@ -27,8 +27,9 @@ def provider_named(name: str, providers: Iterable[DiscoveryProvider]) -> Discove
             return provider
     if name in _PACKAGED:
         raise DiscoveryFailed(
-            "its plugin cloud-join is not installed, or is disabled; in the sources of the "
-            f"registry, run: pip install './plugins/registry-cloud-join[{name}]'"
+            "its plugin cloud-join is not installed, or is disabled; add it to a new build of "
+            f"the registry, as with make archive WITH='./plugins/registry-cloud-join[{name}]' "
+            "(`registry docs install` also has the steps for pipx and pip)"
         )
     raise DiscoveryFailed(
         f"no plugin has it (registry-cloud-join has {', '.join(_PACKAGED)}); give addresses or a "

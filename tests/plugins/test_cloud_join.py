@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -87,5 +86,5 @@ def test_a_missing_extra_is_refused_with_the_command(command: list[str], tmp_pat
     output = done.stdout + done.stderr
     assert done.returncode == 1
     assert "cloud-join.hcl:4" in output
-    assert f"{shlex.quote(sys.executable)} -m pip install 'kubernetes'" in output
-    assert "pip install './plugins/registry-cloud-join[k8s]'" in output
+    assert "make archive WITH='./plugins/registry-cloud-join[k8s]'" in output
+    assert "pip install" not in output

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-import sys
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec
@@ -22,16 +20,16 @@ PAGES_MAX = 200
 
 
 def validate_installed(extra: str, package: str, *modules: str) -> None:
-    """Raise `DiscoveryFailed` with the install command if a module is missing."""
+    """Raise `DiscoveryFailed` with the way to install it if a module is missing."""
     try:
         if all(map(find_spec, modules)):
             return
     except ModuleNotFoundError:
         pass
     raise DiscoveryFailed(
-        "its library is not installed; run: "
-        f"{shlex.quote(sys.executable)} -m pip install '{package}' "
-        f"(or in the sources of the registry: pip install './plugins/registry-cloud-join[{extra}]')"
+        f"its library {package} is not installed; add it to a new build of the registry, as with "
+        f"make archive WITH='./plugins/registry-cloud-join[{extra}]' "
+        "(`registry docs install` also has the steps for pipx and pip)"
     )
 
 

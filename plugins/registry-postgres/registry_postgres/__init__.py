@@ -11,7 +11,10 @@ def open_log(settings: Settings, name: str) -> ExternalLog:
     try:
         from .log import PostgresLog  # imported here: only servers on this engine load asyncpg
     except ModuleNotFoundError as missing:
-        raise ValueError(f"the plugin needs a package: pip install {missing.name}") from missing
+        raise ValueError(
+            f"the plugin needs the package {missing.name}; add it to a new build of the registry "
+            "(see `registry docs install`)"
+        ) from missing
     return PostgresLog(settings, name)
 
 

@@ -71,7 +71,7 @@ def test_registry_discovery_providers(registry_agent: StartAgent, tmp_path: Path
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("provider=k8s", "pip install './plugins/registry-cloud-join[k8s]'"),
+        ("provider=k8s", "make archive WITH='./plugins/registry-cloud-join[k8s]'"),
         ("provider=linode", '"Finding agents to join" in `registry docs plugin-recipes`'),
         ("provider=cloud", "provider cloud: give then"),
         ('provider=cloud then="', "cannot read the argument"),
