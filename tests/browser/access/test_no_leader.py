@@ -95,8 +95,16 @@ def test_all_pages_work_without_a_leader(
     sign_in(early)
     expect(early.get_by_role("main")).to_contain_text("before")
 
+    overview = open_window(survivor)
+    overview.goto("overview")
+    sign_in(overview)
+    expect(overview.get_by_role("main")).to_contain_text("Can tolerate 1 server failure")
+
     for server in lost:
         server.kill()
+    expect(overview.get_by_role("main")).to_contain_text("no leader", timeout=60_000)
+    expect(overview.get_by_role("main")).not_to_contain_text("Can tolerate", timeout=60_000)
+    overview.close()
     expect(early.get_by_role("main")).to_contain_text("Showing stale data", timeout=60_000)
     expect(early.get_by_role("main")).to_contain_text("before")
     # A request may have been under way when its server was killed.

@@ -26,10 +26,14 @@
       leaving: "leaving",
       left: "left",
       failed: "failed",
+      unreachable: "unreachable",
+      restarting: "restarting",
       missing: "missing",
       unknown: "state unknown",
       next: "Next step:",
       start: "Start {names} again, with the same data directory.",
+      silent: "No answer from {names}. Start each server that has stopped, and check the network to the others.",
+      restarts: "Wait for the servers that have announced a restart.",
       lost: "If that is impossible, see “Lost quorum” in",
       hidden: "Sign in with a token that has node:read to see which servers have failed.",
       startOthers: "Start the other servers again, with the same data directories. Until then, this server cannot verify a token.",
@@ -53,10 +57,14 @@
       leaving: "正在离开",
       left: "已离开",
       failed: "故障",
+      unreachable: "无法连接",
+      restarting: "正在重启",
       missing: "失联",
       unknown: "状态未知",
       next: "下一步：",
       start: "使用原数据目录重新启动 {names}。",
+      silent: "{names} 没有响应。请启动已停止的服务器，并检查与其余服务器之间的网络。",
+      restarts: "请等待已宣布重启的服务器恢复。",
       lost: "如果无法启动，请参阅以下文档中的“Lost quorum”：",
       hidden: "使用具有 node:read 权限的令牌登录，即可查看哪些服务器出现故障。",
       startOthers: "使用原数据目录重新启动其他服务器。在此之前，此服务器无法验证令牌。",
@@ -80,7 +88,7 @@
   const title = $derived(outage.Cause === "takeover" ? logText("waits", engine) : t(outage.Cause, engine));
   const titleOf = ({ Name, Address }: Outage["Servers"][number]) => Name || Address;
   const servers = $derived(outage.Servers.toSorted((a, b) => titleOf(a).localeCompare(titleOf(b))));
-  const missing = $derived(servers.filter(({ Status }) => Status !== "alive" && Status !== "unknown"));
+  const missing = $derived(servers.filter(({ Status }) => !["alive", "restarting", "unknown"].includes(Status)));
   const isHidden = $derived(!servers.length || servers.some(({ Status }) => Status === "unknown"));
   const since = $derived(outage.AgeMs === null ? null : new Date(Date.now() - outage.AgeMs));
 </script>
@@ -108,8 +116,9 @@
       {:else if outage.Cause === "refusal"}{t("refuses")}
       {:else if outage.Cause === "engine"}{t("repair")}
       {:else if missing.length}
-        {t("start", { names: new Intl.ListFormat(language).format(missing.map(titleOf)) })}
+        {t(missing.some(({ Status }) => Status === "unreachable") ? "silent" : "start", { names: new Intl.ListFormat(language).format(missing.map(titleOf)) })}
         {#if !outage.Engine}{t("lost")} <code>registry docs operations</code>{/if}
+      {:else if servers.some(({ Status }) => Status === "restarting")}{t("restarts")}
       {:else if router.place.datacenter !== agent.datacenter}{t("elsewhere", { datacenter: router.place.datacenter })}
       {:else if isHidden && !since && outage.Cause === "quorum" && agent.accessControl === "enforce"}
         {t("startOthers")} {t("lost")} <code>registry docs operations</code>

@@ -53,7 +53,8 @@
     <div class="side">
       <SteeringLists steering={now.steering} />
       {#if !isEmpty}<Recent />{/if}
-      {#if now.servers}<Servers servers={now.servers} log={now.log} differing={now.differing} />{/if}
+      <!-- In an outage the last report is outdated, so the card stays only to show a log engine. -->
+      {#if now.servers && (!now.outage || now.log)}<Servers servers={now.servers} log={now.log} differing={now.differing} />{/if}
     </div>
     {#if router.place.datacenter === agent.datacenter}
       <div class="panels"><Panels page="overview" /></div>
