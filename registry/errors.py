@@ -408,6 +408,10 @@ class DiskFull(StorageError):
     """The device with the data directory is full."""
 
 
+class PluginStoreError(StorageError):
+    """The store of a plugin's engine raised an exception of its own."""
+
+
 class DuplicateServer(StorageError):
     """The data directory was copied from a server that is still running."""
 

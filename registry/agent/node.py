@@ -160,10 +160,7 @@ class AgentNode:
     def _fail(self, cause: Exception) -> None:
         """Record the failure and stop the agent, without waiting for the failed part to end."""
         if self.failure is None:
-            cause = self._diagnose(main_cause(cause))
-            if not isinstance(cause, RegistryError | OSError):
-                cause = self.resources.plugins.engine_error(cause) or cause
-            self.failure = cause
+            self.failure = cause = self._diagnose(main_cause(cause))
             foreign = None if isinstance(cause, RegistryError) else cause
             logger.error("the agent cannot continue and is exiting: %s", cause, exc_info=foreign)
             self.failed.publish(cause)

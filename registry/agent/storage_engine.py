@@ -116,7 +116,7 @@ def validate_engine_sizes(engine: StorageEngine, parent: Path | None = None) -> 
     if parent is not None:
         make_private_directory(parent)
     with tempfile.TemporaryDirectory(prefix="store-trial-", dir=parent) as scratch:
-        if error := sizes_error(engine.open(Path(scratch, "store"))):
+        if error := sizes_error(engine.open_unwrapped(Path(scratch, "store"))):
             raise _refusal(
                 f"the storage engine {engine.name} {error}. One request could stop this server: "
                 "choose another engine, or correct its plugin (see `registry docs plugin-recipes`)"

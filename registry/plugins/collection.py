@@ -5,7 +5,6 @@ from __future__ import annotations
 import difflib
 import logging
 import time
-import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -227,21 +226,6 @@ class Plugins:
             for hook, reason in record.load_errors.copy().items()
             if hook == "registry_settings" or self.is_configured(record)
         }
-
-    def engine_error(self, error: Exception) -> PluginError | None:
-        """Record and return a plugin's failure if `error` has come out of the code of its engine.
-
-        Stores and logs are not wrapped, so only the traceback shows whose exception it is.
-        """
-        frames = traceback.walk_tb(error.__traceback__)
-        packages = {frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in frames}
-        for hook in ("registry_storage_engines", "registry_log_engines"):
-            for record in self.records(hook):
-                plugin = self._managers[record.name].get_plugin(record.name)
-                module = plugin.__name__ if isinstance(plugin, ModuleType) else plugin.__module__
-                if module.partition(".")[0] in packages - {"registry"}:
-                    return record.failed(hook, error)
-        return None
 
     def _unknown(self, name: str, names: Iterable[str], key: str) -> ConfigError:
         known = ", ".join(sorted(names)) or "none"

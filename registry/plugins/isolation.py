@@ -63,6 +63,7 @@ from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
 from registry.plugins.service_sources import isolate_service_source
+from registry.plugins.stores import IsolatedStore
 from registry.runtime.exceptions import exception_text
 from registry.values.definitions import CheckDefinition, WatchDefinition
 from registry.values.text.durations import format_duration
@@ -92,11 +93,14 @@ DELIVERY_LIMIT_S = 60.0
 class IsolatedEngine(StorageEngine, frozen=True, kw_only=True):
     """A plugin's storage engine. Unlike a built-in engine, it is tried before its first use."""
 
+    #: Returns the plugin's own store, for the trial, which reports the store's exceptions itself.
+    open_unwrapped: Callable[[Path], Any]
+
 
 def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> StorageEngine:
-    """Wrap a storage engine's `open`, so that a failure is recorded as an error of the plugin.
+    """Wrap a storage engine and its store, so that a failure is recorded as an error of the plugin.
 
-    The store itself is not wrapped: a storage engine that the configuration selects is trusted like
+    The store has no time limit: a storage engine that the configuration selects is trusted like
     the core, and runs where the store is used.
     """
 
@@ -115,7 +119,12 @@ def isolate_engine(engine: StorageEngine, record: PluginRecord, hook: str) -> St
                 raise record.failed(hook, f"the store's {name} must be `def`, not `async def`")
         return store
 
-    return IsolatedEngine(**asdict(replace(engine, open=open_store)))
+    return IsolatedEngine(
+        name=engine.name,
+        open=lambda directory: IsolatedStore(open_store(directory), record, hook),
+        open_unwrapped=open_store,
+        durable=engine.durable,
+    )
 
 
 def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> LogEngine:

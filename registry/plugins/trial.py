@@ -51,7 +51,7 @@ def try_out(plugins: Plugins, name_error: Callable[[str], str | None] = lambda n
 
 def _open(engine: Any, record: PluginRecord) -> None:
     with tempfile.TemporaryDirectory(prefix="registry-trial-") as directory:
-        store = engine.open(Path(directory, "store"))
+        store = engine.open_unwrapped(Path(directory, "store"))
         if not isinstance(store, Store):
             raise record.failed(_ENGINES, f"returned {type(store).__name__}, expected a Store")
         if error := sizes_error(store):

@@ -1,9 +1,13 @@
-"""A server that an engine's own exception has stopped names the plugin, not a bug of ours."""
+"""An exception of a plugin's store stops the server, and the last line names the plugin.
+
+It must not become the result of a write, because the other servers would apply that write.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
+
+import pytest
 
 from registry.client import AgentUnreachable, ApiError
 from registry.testing.process import AgentProcess, wait_until
@@ -16,13 +20,26 @@ class QuotaExceeded(Exception):
     pass
 
 class Store(MemoryStore):
+    def count(self, method, key):
+        if b"metered/" in key and (self.directory / method).exists():
+            raise QuotaExceeded("no more calls today")
+
+    def get(self, key):
+        self.count("get", key)
+        return super().get(key)
+
+    def scan(self, start, stop=None, **options):
+        for key, value in super().scan(start, stop, **options):
+            self.count("scan", key)
+            yield key, value
+
     def write(self, batch):
-        if self.fault.exists():
-            raise QuotaExceeded("no more writes today")
+        for _, key, _ in batch.operations:
+            self.count("write", key)
         super().write(batch)
 
 def open_store(directory):
-    Store.fault = directory.parent / "fault"
+    Store.directory = directory.parent
     return Store()
 
 @hookimpl
@@ -31,19 +48,20 @@ def registry_storage_engines():
 """
 
 
-def test_the_plugin_of_the_engine_is_named(tmp_path: Path) -> None:
+@pytest.mark.parametrize("method", ["get", "scan", "write"])
+def test_the_server_stops_and_names_the_plugin(method: str, tmp_path: Path) -> None:
     (plugins := tmp_path / "plugins").mkdir()
     (plugins / "metered.py").write_text(PLUGIN)
     flags = ("-server", "-bootstrap", "-storage-engine=metered", f"-plugin-dir={plugins}")
     with AgentProcess(tmp_path / "server", arguments=flags) as server:
-        server.client.kv_put("a", b"1")
-        (server.data_dir / "fault").touch()
-        with suppress(AgentUnreachable, ApiError):
-            server.client.kv_put("a", b"2")
+        server.client.kv_put("metered/a", b"1")
+        (server.data_dir / method).touch()
+        with pytest.raises((AgentUnreachable, ApiError)):
+            server.client.delete("/v1/kv/metered/a", {"recurse": method == "scan"})
         wait_until(lambda: not server.is_running, "the end of the server")
         log = server.log_tail(20_000)
     last = log.splitlines()[-1]
     assert "plugin metered failed" in last
-    assert "QuotaExceeded: no more writes today" in last
-    assert "this is a bug" not in log
+    assert "QuotaExceeded: no more calls today" in last
+    assert "repair the plugin" in last
     assert 'metered.py", line' in log

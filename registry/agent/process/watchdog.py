@@ -28,7 +28,7 @@ from registry.errors import (
     DiskFull,
     DuplicateServer,
     OtherFormat,
-    PluginError,
+    PluginStoreError,
     RegistryError,
     StorageError,
 )
@@ -117,13 +117,13 @@ def exit_reason(cause: Exception) -> str:
         return text  # it already names the remedy
     if isinstance(cause, OSError) and not (cause.filename or cause.errno in _DISK_ERRORS):
         return f"{type(cause).__name__}: {text}: the traceback is in the log"
+    if isinstance(cause, PluginStoreError):
+        return f"{text}: see the log, then repair the plugin or what it depends on"
     if isinstance(cause, StorageError | OSError):
         return (
             f"{text}: check the disk of the data directory, then start the agent again; "
             "no acknowledged write is lost"
         )
-    if isinstance(cause, PluginError):
-        return f"{text}: see the log, then repair the plugin or what it depends on"
     if isinstance(cause, RegistryError):
         return f"{text}: start the agent again, and report this if it happens again"
     return f"{type(cause).__name__}: {text}: this is a bug; the traceback is in the log"

@@ -26,6 +26,8 @@ from registry.hooks import (
 )
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
+from registry.storage.memory import MemoryStore
+from registry.storage.store import Batch
 from registry.values.definitions import WatchDefinition
 
 
@@ -126,13 +128,19 @@ def test_registry_check_types(plugins: Plugins) -> None:
 
 
 def test_registry_storage_engines(plugins: Plugins, tmp_path: Path) -> None:
+    def open_store(directory: Path) -> MemoryStore:
+        batch = Batch()
+        batch.put(b"directory", bytes(directory))
+        (store := MemoryStore()).write(batch)
+        return store
+
     class Plugin:
         @hookimpl
         def registry_storage_engines(self) -> list[StorageEngine]:
-            return [StorageEngine(name="strings", open=str, durable=False)]
+            return [StorageEngine(name="strings", open=open_store, durable=False)]
 
     plugins.add("mine", Plugin())
-    assert plugins.storage_engine("strings").open(tmp_path) == str(tmp_path)
+    assert plugins.storage_engine("strings").open(tmp_path).get(b"directory") == bytes(tmp_path)
     assert plugins.storage_engine("strings").durable is False
 
 
