@@ -6,7 +6,7 @@
 # `adds` is for a new field in many answers: in the steps whose request matches `to`, each expected
 # object that has the field `beside` also has `fields`. `if_it_is` asks for one value of `beside`.
 # `appends` is for a longer text in many answers: in each body, and in the output of each command, a
-# match of this regular expression is compared as its group `to`.
+# match of this regular expression is compared as its group `to`. `example` is one such text.
 
 - what: A node's metadata has the key `consul-version`
   why: Today's Consul has it
@@ -88,6 +88,7 @@
     \ (anonymous\ token | token\ with\ AccessorID\ '[^']*')
     \ lacks\ permission\ '[a-z_]+:[a-z-]+' (\ on\ \\?"[^"]*")?
     (\.\ The\ anonymous\ token\ is\ used\ [a-z ]+\.)?
+  example: "Permission denied: anonymous token lacks permission 'acl:read'"
   cases:
     en-check:  # these steps have recorded another explanation
       3: &denied
@@ -138,6 +139,7 @@
   why: The usual mistake is a number without its unit
   appends: |-
     (?P<to>Invalid (wait time|max_stale value "[^"]*")): write a number with its unit, such as 5s or 2m
+  example: "Invalid wait time: write a number with its unit, such as 5s or 2m"
 
 - what: The 404 for an unknown path has a text
   why: Today's Consul has it, and the tests of Terraform's provider read it

@@ -22,10 +22,16 @@ def test_recordings_are_unchanged() -> None:
 def test_each_departure_changes_recorded_steps() -> None:
     areas = [area for name in SETS for area in recorded_areas(HERE / name)]
     steps = {case["name"]: case["steps"] for area in areas for case in area["cases"]}
+    expected = [step.get("expect", {}) for each in steps.values() for step in each]
     for departure in DEPARTURES:
-        adds = departure.get("adds")
-        changes = departure.get("cases") or departure.get("appends")
-        assert extended_objects(areas, adds) if adds else changes, departure["what"]
+        if adds := departure.get("adds"):
+            assert extended_objects(areas, adds), departure["what"]
+        elif appends := departure.get("appends"):
+            match = re.fullmatch(appends, departure["example"])
+            assert match, departure["what"]
+            assert any(each.get("text") == match["to"] for each in expected), departure["what"]
+        else:
+            assert departure["cases"], departure["what"]
         for name, changed in departure.get("cases", {}).items():
             for number, changes in changed.items():
                 recorded = steps[name][number - 1]
