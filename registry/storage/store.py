@@ -96,7 +96,7 @@ class Store(Reader, Protocol):
     refuses to start if the engine fails.
 
     No method is `async def`. A closed store raises `StorageError` when it is read or written.
-    Any other exception counts as a `StorageError` too: if it interrupts a write, the server stops.
+    Any other exception fails a client's read, and otherwise stops the server, as in a write.
     """
 
     def write(self, batch: Batch) -> None:

@@ -1,6 +1,6 @@
-"""An exception of a plugin's store stops the server, and the last line names the plugin.
+"""An exception of a plugin's store in a write stops the server, and the last line names the plugin.
 
-It must not become the result of a write, because the other servers would apply that write.
+It must not become the result of that write, because the other servers would apply it.
 """
 
 from __future__ import annotations
@@ -48,12 +48,27 @@ def registry_storage_engines():
 """
 
 
-@pytest.mark.parametrize("method", ["get", "scan", "write"])
-def test_the_server_stops_and_names_the_plugin(method: str, tmp_path: Path) -> None:
-    (plugins := tmp_path / "plugins").mkdir()
+def metered_server(directory: Path) -> AgentProcess:
+    (plugins := directory / "plugins").mkdir()
     (plugins / "metered.py").write_text(PLUGIN)
     flags = ("-server", "-bootstrap", "-storage-engine=metered", f"-plugin-dir={plugins}")
-    with AgentProcess(tmp_path / "server", arguments=flags) as server:
+    return AgentProcess(directory / "server", arguments=flags)
+
+
+def test_a_reader_cannot_stop_the_server(tmp_path: Path) -> None:
+    with metered_server(tmp_path) as server:
+        server.client.kv_put("metered/a", b"1")
+        (server.data_dir / "scan").touch()
+        with pytest.raises(ApiError, match="plugin metered failed"):
+            server.client.get("/v1/kv/metered/?recurse")
+        (server.data_dir / "scan").unlink()
+        server.client.kv_put("metered/b", b"2")
+        assert server.client.get("/v1/kv/metered/?keys").json() == ["metered/a", "metered/b"]
+
+
+@pytest.mark.parametrize("method", ["get", "scan", "write"])
+def test_the_server_stops_and_names_the_plugin(method: str, tmp_path: Path) -> None:
+    with metered_server(tmp_path) as server:
         server.client.kv_put("metered/a", b"1")
         (server.data_dir / method).touch()
         with pytest.raises((AgentUnreachable, ApiError)):

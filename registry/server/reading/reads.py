@@ -23,6 +23,7 @@ from registry.errors import (
     CatalogCold,
     NoLeader,
     NotLeader,
+    PluginStoreError,
     RegistryError,
     ServersFrozen,
     StorageError,
@@ -322,6 +323,8 @@ class Reads:
                     found = found[0], access.for_agent(found[1])
                 if resolved and access and isinstance(query, SecretsQuery):
                     found = found[0], await access.secrets.revealed(found[1], resolved.permissions)
+            except PluginStoreError:
+                raise  # a caller's input may cause it, and a failed read changes nothing
             except StorageError as cause:
                 self.failures.publish(cause)
                 raise
