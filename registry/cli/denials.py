@@ -19,7 +19,7 @@ def connection_hint(error: BaseException) -> str:
     """Return the next step after a refused connection, to end the error's line; otherwise ""."""
     cause = _failed_request(error)
     if isinstance(cause, AgentUnreachable) and cause.refused:
-        return "; start the agent, or give its address with -http-addr or REGISTRY_HTTP_ADDR"
+        return "; start the agent, or ask any running agent with -http-addr or REGISTRY_HTTP_ADDR"
     return ""
 
 

@@ -105,7 +105,9 @@ def info(call: Invocation) -> None:
         if plugin["Name"] == name:
             (print_json if call.wants_json else _describe)(plugin)
             return
-    raise CommandError(f"The agent has no plugin {name} (see {PROGRAM} plugins list -all)")
+    raise CommandError(
+        f"The agent at {call.client.url} has no plugin {name} (see {PROGRAM} plugins list -all)"
+    )
 
 
 def _describe(plugin: PluginObject) -> None:

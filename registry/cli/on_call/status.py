@@ -199,7 +199,10 @@ def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str
         elif missing:
             problems.append("Wait for the servers that have announced a restart.")
         elif not servers or any(each.status == UNKNOWN for each in servers):
-            problems.append("`registry members` shows failed servers to a token with node:read.")
+            problems.append(
+                "Check that the servers run. This agent cannot tell: it has not reached them since "
+                "its start, or the token lacks node:read."
+            )
         else:
             problems.append("No server is known to have failed. Look at the logs of the servers.")
     if unhealthy := ", ".join(each.title for each in servers if each.status == UNHEALTHY):

@@ -181,7 +181,9 @@ def test_plugins_list_and_info(registry: RunCommand) -> None:
     assert (shown.status, shown.err) == (0, "")
     assert shown.out.startswith(f"Name     {name}\n")
     assert "Hook     registry_check_types\n" in shown.out
-    assert "has no plugin none" in registry("plugins", "info", "none").err
+    missing = registry("plugins", "info", "none").err
+    assert missing.startswith("The agent at http://")
+    assert "has no plugin none" in missing
     assert registry("plugins", "info").err == "Missing NAME argument\n"
 
 

@@ -676,7 +676,7 @@ def test_main_reads_the_process_arguments(
 
 def test_a_refused_connection_names_the_flag_for_the_address(cli: RunCommand, stub: Stub) -> None:
     (line,) = cli("members", "-http-addr=127.0.0.1:1").err.splitlines()
-    assert "connection refused; start the agent, or give its address with -http-addr" in line
+    assert "connection refused; start the agent, or ask any running agent with -http-addr" in line
     stub.answer("GET /v1/agent/members", b"{")
     assert "-http-addr or" not in cli("members").err
 

@@ -424,6 +424,14 @@ def test_gossip_does_not_speak_for_servers_that_do_not_answer(
     assert json.loads(cli("status", "-format=json").out)["Servers"][0]["Status"] == state
 
 
+def test_an_agent_that_knows_no_server_does_not_blame_only_the_token(
+    cli: RunCommand, stub: Stub
+) -> None:
+    stub.answers["GET /v1/status/leader"] = 500, b"No known Consul servers"
+    stub.answer("GET /v1/agent/members", [])
+    assert "has not reached them since its start" in " ".join(cli("status").out.split())
+
+
 def test_servers_that_the_leader_hears_are_alive_without_gossip() -> None:
     reader = Mock(leader="a:1", failure="")
     reader.get.return_value = Mock(json=list, incomplete=False)  # no members
