@@ -252,6 +252,10 @@ CAMPAIGNS = {
         "a cluster whose network is cut, slow and lossy, for minutes",
         _tests("tests/cluster/test_network.py tests/cluster/test_idle_connections.py -s"),
     ),
+    "power": Campaign(
+        "over 20 power cuts of virtual machines that run the archive; needs root and qemu",
+        _tests("tests/cluster/test_power.py -s -rs --timeout=0"),
+    ),
     "procedures": Campaign(
         "200 simulated and 6 real sequences of the manual's procedures; green must mean working",
         _procedures,
