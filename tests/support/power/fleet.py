@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.testing.process import wait_until
@@ -36,9 +37,10 @@ _CLIENT_SETTINGS = {"client_addr": "0.0.0.0"}
 
 def registry(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     """Run a command on the host. `stdout` has its errors too."""
-    command = [sys.executable, "-m", "registry", *arguments]
-    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    return subprocess.run(command, text=True, check=False, **output)
+    command: list[str | Path] = [sys.executable, "-m", "registry", *arguments]
+    return subprocess.run(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+    )
 
 
 class Fleet:
@@ -140,7 +142,7 @@ class Fleet:
     def assert_equal_states(self) -> None:
         """Let the servers compare the digests of their states."""
         api = self.api(self.client_agent)
-        reports = [{"Running": None}]
+        reports: list[Any] = [{"Running": None}]
 
         def has_compared_all() -> bool:
             running = reports[-1]["Running"] or {}

@@ -183,7 +183,7 @@ def installed_by_pip(site: Path, name: str, python: str) -> Version:
         level = _check_out(name, clone := Path(directory, "clone"))
         subprocess.run([python, "-m", "venv", site], check=True)
         install = ("install", "--quiet", "--constraint", "constraints.txt")
-        command = [site / "bin/pip", *install, ".", "plugins/registry-backup"]
+        command: list[str | Path] = [site / "bin/pip", *install, ".", "plugins/registry-backup"]
         subprocess.run(command, cwd=clone, check=True)
     return Version(site, level, is_standalone=True)
 
