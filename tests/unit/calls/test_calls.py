@@ -57,7 +57,7 @@ class Recorder:
             "read",
             b"\x93\x00" + QUERY + b"\x82\xa4mode\xa5stale\xabtakes_pages\xc3",
         ),
-        (FactsCall(), "facts", b""),
+        (FactsCall(), "facts", b"\x91\xc2"),
         (RemoveCall(1, "s1", True), "remove-server", b"\x93\x01\xa2s1\xc3"),
         (TransferCall(server_id="s1"), "transfer-leader", b"\x92\x00\xa2s1"),
         (AutopilotCall(1), "autopilot", b"\x92\x01\xc2"),
