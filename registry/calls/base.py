@@ -126,8 +126,11 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
 
     @classmethod
     def from_body(cls, body: bytes) -> Self:
-        """Decode a call. Raises `RemoteProtocolError` if it is malformed."""
-        return decode(body, cls) if cls.__struct_fields__ else cls()
+        """Decode a call. Raises `RemoteProtocolError` if it is malformed.
+
+        An empty body has no fields. An older agent sends it if the call had none in its version.
+        """
+        return decode(body or encode(()), cls) if cls.__struct_fields__ else cls()
 
 
 #: The function that answers each type of call on one server.

@@ -87,6 +87,12 @@ async def test_calls_on_the_wire(call: Call[Any], method: str, body: bytes) -> N
     assert (recorder.method, recorder.body) == (method, body)
 
 
+def test_a_call_that_has_got_its_first_field_is_understood_without_it() -> None:
+    assert FactsCall.from_body(b"") == FactsCall()  # from an agent of 0.11.0
+    with pytest.raises(RemoteProtocolError):
+        FireCall.from_body(b"")
+
+
 @pytest.mark.parametrize(
     ("call", "repeatable", "waits_ms"),
     [
