@@ -24,6 +24,7 @@ from support.upgrades.stored import (
     DIRECTORY,
     RUNNING_ROLLOUT,
     answers_now,
+    config_for,
     level_of_state,
     recorded_in,
     server_in,
@@ -89,6 +90,8 @@ def test_a_data_directory_of_a_higher_level_is_refused(tmp_path: Path) -> None:
     level = NEXT_LEVEL
     row = {"sfeature-level%00%00state": "%00" * 7 + f"%{level:02X}"}
     replace(NEWEST, store=NEWEST.store | row, store_files={}).write_directory(agent.data_dir)
+    # The recorded agent had access control, and its data directory remembers that.
+    agent.write_config("20-acl.json", config_for(tmp_path))
     printed = agent.run("agent", "-server", f"-config-dir={agent.config_dir}", status=1)
     assert f"{agent.data_dir}: the state has feature level {level}" in printed
     assert "Traceback" not in printed
