@@ -26,7 +26,7 @@ from support.power.machines import Machine, cut, own_network, unavailable_reason
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 from support.upgrades.archive import built_archive
-from support.upgrades.versions import former_version
+from support.upgrades.versions import former_version, unpacked
 
 pytestmark = pytest.mark.campaign
 
@@ -51,9 +51,7 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Images:
         pytest.skip(reason)
     directory = tmp_path_factory.mktemp("images")
     builds = directory / "builds"
-    (present := builds / "present").mkdir(parents=True)
-    unpack = ["tar", "-xzf", built_archive(directory / "dist"), "--strip-components=1"]
-    subprocess.run(unpack, cwd=present, check=True)
+    present = unpacked(built_archive(directory / "dist"), builds).site.rename(builds / "present")
 
     def packages_of(build: str) -> Path:
         shutil.copytree(present, builds / build, symlinks=True)

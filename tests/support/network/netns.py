@@ -71,7 +71,7 @@ def unavailable_reason() -> str:
         with ExitStack() as stack:
             name = f"{_PREFIX}-{os.getpid()}-trial"
             _add_namespace(name, stack)
-            _ip("link", "add", "port", "type", "veth", "peer", "name", "cable", within=name)
+            run_ip("link", "add", "port", "type", "veth", "peer", "name", "cable", within=name)
     except RuntimeError as error:
         return f"network namespaces are refused: {error}"
     return ""
@@ -163,7 +163,7 @@ class NamespaceNetwork:
     def round_trip_s(self, sender: str, receiver: str) -> float:
         """Measure a round trip. The receiver's kernel answers, so no agent needs to run there."""
         command = ["netns", "exec", self._namespace_of(sender), sys.executable, "-c", _ROUND_TRIP]
-        return float(_ip(*command, receiver))
+        return float(run_ip(*command, receiver))
 
     def move(self, address: str) -> str:
         """Give a node its other address, and return it: 10.83.0.1 and 10.83.0.101 alternate."""
@@ -171,7 +171,7 @@ class NamespaceNetwork:
         new = f"10.83.0.{(int(address.rpartition('.')[2]) + 100) % 200}"
         node = self._namespace_of(address)
         for verb, each in (("delete", address), ("add", new)):
-            _ip("address", verb, f"{each}/24", "dev", f"cable{number}", within=node)
+            run_ip("address", verb, f"{each}/24", "dev", f"cable{number}", within=node)
         self.addresses[number - 1] = new
         self.hosts[number - 1] = replace(self.hosts[number - 1], address=new)
         return new
@@ -221,8 +221,8 @@ class NamespaceNetwork:
         for number in numbers:
             port = f"port{number}"
             cable = f"cable{number}"
-            _ip("link", "add", port, "type", "veth", "peer", "name", cable, within=hub)
-            _ip("link", "set", port, "addrgenmode", "none", "up", within=hub)
+            run_ip("link", "add", port, "type", "veth", "peer", "name", cable, within=hub)
+            run_ip("link", "set", port, "addrgenmode", "none", "up", within=hub)
         self._relay = self._start_relay(hub)
         self._relay_answer()
         self._apply()
@@ -230,12 +230,12 @@ class NamespaceNetwork:
             node = self._namespace_of(address)
             cable = f"cable{number}"
             _add_namespace(node, self._cleanup)
-            _ip("link", "set", cable, "netns", node, within=hub)
+            run_ip("link", "set", cable, "netns", node, within=hub)
             mac = mac_address(number).hex(":")
-            _ip("link", "set", cable, "address", mac, "addrgenmode", "none", within=node)
-            _ip("address", "add", f"{address}/24", "dev", cable, within=node)
+            run_ip("link", "set", cable, "address", mac, "addrgenmode", "none", within=node)
+            run_ip("address", "add", f"{address}/24", "dev", cable, within=node)
             for device in ("lo", cable):
-                _ip("link", "set", device, "up", within=node)
+                run_ip("link", "set", device, "up", within=node)
 
     def _start_relay(self, hub: str) -> subprocess.Popen[bytes]:
         command = [*("ip", "netns", "exec", hub)]
@@ -261,25 +261,25 @@ def _end(relay: subprocess.Popen[bytes]) -> None:
 
 
 def _add_namespace(name: str, cleanup: ExitStack) -> None:
-    _ip("netns", "add", name)
+    run_ip("netns", "add", name)
     cleanup.callback(_delete_namespace, name)
 
 
 def _delete_namespace(name: str) -> None:
     """Delete a namespace; its devices disappear when its last process has exited."""
     with suppress(RuntimeError):  # already deleted
-        _ip("netns", "delete", name)
+        run_ip("netns", "delete", name)
 
 
 def _delete_leftovers() -> None:
     """Delete the namespaces that killed runs left behind."""
-    for name in _ip("netns", "list").split():
+    for name in run_ip("netns", "list").split():
         owner = re.match(rf"{_PREFIX}-(\d+)-", name)
         if owner and not Path("/proc", owner[1]).exists():
             _delete_namespace(name)
 
 
-def _ip(*words: str, within: str = "") -> str:
+def run_ip(*words: str, within: str = "") -> str:
     """Run `ip`, in a namespace if given, and return its output.
 
     Raises `RuntimeError` if it fails.

@@ -42,10 +42,20 @@ def own_network() -> Iterator[None]:
     with open("/proc/thread-self/ns/net", "rb") as former:
         assert libc.unshare(_CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
         try:
-            _ip("link set lo up")
+            netns.run_ip("link", "set", "lo", "up")
             # Otherwise the bridge takes the hardware address of a machine's cable.
-            _ip(f"link add name {_BRIDGE} address 52:54:00:00:00:fe up type bridge")
-            _ip(f"address add {address_of(254)}/24 dev {_BRIDGE}")
+            netns.run_ip(
+                "link",
+                "add",
+                "name",
+                _BRIDGE,
+                "address",
+                "52:54:00:00:00:fe",
+                "up",
+                "type",
+                "bridge",
+            )
+            netns.run_ip("address", "add", f"{address_of(254)}/24", "dev", _BRIDGE)
             yield
         finally:
             assert libc.setns(former.fileno(), _CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
@@ -71,8 +81,8 @@ class Machine:
         self._qemu: subprocess.Popen[bytes] | None = None
         self._console_start = 0
         self.console.touch()
-        _ip(f"tuntap add dev {self._cable} mode tap")
-        _ip(f"link set {self._cable} master {_BRIDGE} up")
+        netns.run_ip("tuntap", "add", "dev", self._cable, "mode", "tap")
+        netns.run_ip("link", "set", self._cable, "master", _BRIDGE, "up")
 
     @property
     def is_on(self) -> bool:
@@ -139,7 +149,3 @@ def cut(*machines: Machine) -> None:
         qemu.wait()
     for machine in machines:
         machine._qemu = None
-
-
-def _ip(words: str) -> None:
-    subprocess.run(["ip", *words.split()], check=True)
