@@ -51,6 +51,38 @@ def test_a_plugin_with_a_library(outcomes, plugin):
     print(f"{plugin}: {outcomes[plugin].result()}")
 
 
+TRACING_PLUGIN = """
+import sentry_sdk
+from registry.hooks import HttpRoute, hookimpl
+from starlette.responses import JSONResponse
+from starlette.routing import Route
+
+traced = []
+sentry_sdk.init(
+    dsn="http://key@127.0.0.1:1/1",
+    traces_sampler=lambda context: traced.append(str(context)) or 0,
+)
+
+@hookimpl
+def registry_http_routes():
+    def report(request):
+        with sentry_sdk.start_span(name="own work"):
+            return JSONResponse(traced)
+
+    return [HttpRoute(Route("/v1/traced", report))]
+"""
+
+
+def test_a_plugin_that_traces_gets_none_of_the_agents_requests(tmp_path):
+    """Paths and headers hold tokens, and Sentry patches Starlette for the whole process."""
+    (tmp_path / "tracing.py").write_text(TRACING_PLUGIN)
+    with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=tracing.py")) as agent:
+        agent.client.get("/v1/agent/self?token=a-secret")
+        traced = agent.client.get("/v1/traced").text
+    assert "a-secret" not in traced
+    assert "own work" in traced
+
+
 def new_agent(plugin: str, root: Path) -> AgentProcess:
     flags = ("-server", "-bootstrap", "-data-dir=data", f"-plugin-dir={DIRECTORY / plugin}.py")
     return AgentProcess(root, arguments=flags)
