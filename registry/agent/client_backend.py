@@ -340,7 +340,7 @@ class ClientBackend:
             except (ConnectionLost, TimeoutError) as error:
                 self._count("client.rpc.failed")
                 why = str(error) or "no answer"
-                logger.warning("server failed: server=%s error=%s", server, why)
+                logger.warning("request to a server failed: server=%s error=%s", server, why)
                 self.server_failed(server)
                 if not call.repeatable:
                     reason = str(error) or f"no answer from {server} in {limit_s:g} s"

@@ -40,7 +40,11 @@ class Declined(Unreachable):
 class HandshakeFailed(Declined):
     """One side did not accept the certificate or the gossip key of the other."""
 
-    CLOSED = "it closed the connection in the handshake; compare the TLS settings and gossip keys"
+    #: A server that dies also closes in the handshake, but only once.
+    CLOSED = (
+        "it closed the connection in the handshake; "
+        "if that lasts, compare the TLS settings and gossip keys"
+    )
 
 
 class NoGreeting(Unreachable):
@@ -220,7 +224,10 @@ class Connection(asyncio.Protocol):
         if self.ended_by_peer and not self.opened.done():
             self._reason = HandshakeFailed.CLOSED if self.is_encrypted else NoGreeting.REASON
             self._fail_opening(HandshakeFailed if self.is_encrypted else NoGreeting)
-        self._end(str(error) if error else "the peer closed it")
+        if self._stream.phase is StreamPhase.LEAVING:
+            self._end(self._reason)  # the peer's Goodbye has said why
+        else:
+            self._end(str(error) if error else "the peer closed it")
 
     def pause_writing(self) -> None:
         self._writable.clear()

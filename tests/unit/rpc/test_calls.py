@@ -272,6 +272,21 @@ async def test_after_goodbye_open_requests_are_still_answered(handlers: Handlers
         await server.drain()
 
 
+async def test_a_request_that_outlasts_a_goodbye_fails_with_its_reason(handlers: Handlers) -> None:
+    server, address = make_server(handlers)
+
+    async def ask() -> None:
+        with pytest.raises(ConnectionLost, match="the gossip key was removed"):
+            await connection.call("wait", b"1")
+
+    async with asyncio.TaskGroup() as group, running(server):
+        connection = await dial(address, CLIENT)
+        group.create_task(ask())
+        await until(lambda: handlers.waiting == 1, seconds=10)
+        server.announce_end("the gossip key was removed")
+        await until(lambda: not connection.is_open, seconds=10)
+
+
 async def test_after_goodbye_new_connections_are_refused(handlers: Handlers) -> None:
     """Otherwise clients that were sent to other servers would come back at once."""
     server, address = make_server(handlers)
