@@ -33,7 +33,8 @@ def not_whole_text(file: File, app: str, name: str, *, is_selected: bool) -> str
     rule = _rule(file.path, app, name, file.profile if is_selected else "")
     return (
         f"{file.path} is taken for {'a schema' if file.role == 'schema' else what}, and only whole "
-        f"files are served by name. To write the merged settings to a file, use -out. {rule}"
+        f"files are served by name. To write the merged settings to a file, use -out=FORMAT=PATH, "
+        f"such as -out=env=.env. {rule}"
     )
 
 

@@ -171,6 +171,12 @@ async def test_each_line_makes_its_name_readable(
     assert (await routes.file(name)).status == 200
 
 
+async def test_the_advice_on_merged_settings_names_a_format(routes: Routes) -> None:
+    """Without a format, `-out=.env` writes JSON."""
+    await serve_now(routes.agent, FILES)
+    assert "-out=env=.env" in (await routes.file("default.yaml")).text
+
+
 async def test_springs_selected_files_stay_readable_and_count_by_their_values(
     routes: Routes,
 ) -> None:
