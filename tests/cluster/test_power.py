@@ -37,9 +37,13 @@ FIRST_START = (HAS_DATA_DIRECTORY, HAS_DATA_DIRECTORY, "Node ID:", "gossip is up
 BALLAST_VALUES = 12
 BALLAST_VALUE_BYTES = 400_000
 
-#: The control's build lacks the syncs of the Raft log and of the agent's registrations.
+#: The control's build lacks the syncs of the Raft log and of the agent's registrations. Nor does it
+#: note how far the log is synced, because a server would then notice the loss and refuse to start.
 SYNCS = {
-    "storage/rocks.py": ("database.flush_wal(True)", "database.flush_wal(False)"),
+    "storage/rocks.py": (
+        "database.flush_wal(True)\n                self._synced.note(sequence)",
+        "database.flush_wal(False)",
+    ),
     "agent/local/record_file.py": (" | os.O_DSYNC", ""),
 }
 
@@ -269,8 +273,10 @@ def test_cuts_during_an_upgrade(fleet: Fleet, rng: random.Random) -> None:
 
 
 def test_the_control_without_syncs_loses_writes(fleet: Fleet) -> None:
+    ledger = start(fleet)  # with syncs, or the cut could also take the tokens that the test needs
     fleet.build = "control"
-    ledger = start(fleet)
+    cut(*fleet.machines)
+    recover(fleet)
     with ledger.writing():
         ledger.write_last_key()
         cut_power(fleet.machines, "the control")
