@@ -96,23 +96,9 @@ def build_routes(extensions: Sequence[HttpExtension]) -> Router:
     return router
 
 
-class _Application(Starlette):
-    """Does what `Starlette.__call__` does, without calling it.
-
-    A plugin's tracing library, such as Sentry, replaces that method for the whole process. It would
-    then upload the agent's requests, whose paths and headers hold tokens.
-    """
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        scope["app"] = self
-        if self.middleware_stack is None:
-            self.middleware_stack = self.build_middleware_stack()
-        await self.middleware_stack(scope, receive, send)
-
-
 def create_application(pipeline: RequestPipeline, extensions: Sequence[HttpExtension]) -> Starlette:
     """Return the API as an ASGI application."""
-    application = _Application(
+    application = Starlette(
         routes=application_routes(pipeline, extensions),
         middleware=[
             Middleware(CacheMiddleware, pipeline),

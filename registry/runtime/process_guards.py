@@ -17,10 +17,6 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
 
-#: The functions that patch Python's threads, sockets or event loops: by module, the start of their
-#: names. Such a patch cannot be undone, so it must be refused before it begins.
-_PATCHERS = {"gevent.monkey": "patch_", "eventlet.patcher": "monkey_patch", "nest_asyncio": "apply"}
-
 
 def guard_process() -> None:
     """Install the guards that commands need too. Call it once, before any other thread runs."""
@@ -78,11 +74,30 @@ def _refuse_patch(name: str, /, *arguments: object, **options: object) -> None:
     )
 
 
+def _refuse_patches(module: ModuleType, prefix: str) -> None:
+    for name in [name for name in vars(module) if name.startswith(prefix)]:
+        _guard(module, name, partial(_refuse_patch, f"{module.__name__}.{name}"))
+
+
+def _leave_out_default_integrations(sentry_sdk: ModuleType) -> None:
+    """They would upload the requests and commands of the whole agent, with their secrets."""
+    _guard(sentry_sdk, "init", partial(sentry_sdk.init, default_integrations=False))
+
+
+#: The modules that patch Python or our libraries, each with what installs its guard.
+#: A patch cannot be undone, so it must be stopped before it begins.
+_PATCHERS: dict[str, Callable[[ModuleType], None]] = {
+    "gevent.monkey": partial(_refuse_patches, prefix="patch_"),
+    "eventlet.patcher": partial(_refuse_patches, prefix="monkey_patch"),
+    "nest_asyncio": partial(_refuse_patches, prefix="apply"),
+    "sentry_sdk": _leave_out_default_integrations,
+}
+
+
 class _PatcherLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
-        for name in [name for name in vars(module) if name.startswith(_PATCHERS[self.name])]:
-            _guard(module, name, partial(_refuse_patch, f"{self.name}.{name}"))
+        _PATCHERS[self.name](module)
 
 
 class _PatcherFinder:

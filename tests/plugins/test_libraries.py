@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 
@@ -51,36 +52,58 @@ def test_a_plugin_with_a_library(outcomes, plugin):
     print(f"{plugin}: {outcomes[plugin].result()}")
 
 
-TRACING_PLUGIN = """
+REPORTING_PLUGIN = """
 import sentry_sdk
 from registry.hooks import HttpRoute, hookimpl
+from sentry_sdk.integrations.argv import ArgvIntegration
+from starlette.applications import Starlette
 from starlette.responses import JSONResponse
-from starlette.routing import Route
+from starlette.routing import Mount, Route
 
-traced = []
+uploads = []
+
+class Recorder(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        uploads.append(envelope.serialize().decode())
+
 sentry_sdk.init(
-    dsn="http://key@127.0.0.1:1/1",
-    traces_sampler=lambda context: traced.append(str(context)) or 0,
+    "http://key@127.0.0.1:1/1",
+    transport=Recorder,
+    traces_sample_rate=1.0,
+    integrations=[ArgvIntegration()],
 )
+
+async def fail(request):
+    raise ValueError(await request.json())
+
+async def report(request):
+    sentry_sdk.capture_message("own message")
+    sentry_sdk.flush()
+    return JSONResponse(uploads)
 
 @hookimpl
 def registry_http_routes():
-    def report(request):
-        with sentry_sdk.start_span(name="own work"):
-            return JSONResponse(traced)
-
-    return [HttpRoute(Route("/v1/traced", report))]
+    mounted = Starlette(routes=[Route("/fail", fail, methods=["POST"])])
+    return [HttpRoute(Route("/v1/report", report)), HttpRoute(Mount("/v1/mounted", mounted))]
 """
 
 
-def test_a_plugin_that_traces_gets_none_of_the_agents_requests(tmp_path):
-    """Paths and headers hold tokens, and Sentry patches Starlette for the whole process."""
-    (tmp_path / "tracing.py").write_text(TRACING_PLUGIN)
-    with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=tracing.py")) as agent:
-        agent.client.get("/v1/agent/self?token=a-secret")
-        traced = agent.client.get("/v1/traced").text
-    assert "a-secret" not in traced
-    assert "own work" in traced
+def test_sentry_gets_only_what_its_plugin_asks_for(tmp_path):
+    """Its default integrations patch Starlette, HTTP clients and `subprocess` for all the agent."""
+    (tmp_path / "reporting.py").write_text(REPORTING_PLUGIN)
+    with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=reporting.py")) as agent:
+        agent.client.get("/v1/catalog/service/a-secret")
+        failed = httpx.post(
+            f"http://{agent.http_address}/v1/mounted/fail",
+            headers={"X-Consul-Token": "a-secret"},
+            json="a-secret",
+            trust_env=False,
+        )
+        assert failed.status_code == 500
+        uploads = agent.client.get("/v1/report").text
+    assert "a-secret" not in uploads
+    assert "own message" in uploads
+    assert "-plugin-dir=reporting.py" in uploads  # from the integration that the plugin names
 
 
 def new_agent(plugin: str, root: Path) -> AgentProcess:
