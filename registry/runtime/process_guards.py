@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from functools import cache, partial, wraps
+from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
@@ -79,9 +80,30 @@ def _refuse_patches(module: ModuleType, prefix: str) -> None:
         _guard(module, name, partial(_refuse_patch, f"{module.__name__}.{name}"))
 
 
-def _leave_out_default_integrations(sentry_sdk: ModuleType) -> None:
-    """They would upload the requests and commands of the whole agent, with their secrets."""
-    _guard(sentry_sdk, "init", partial(sentry_sdk.init, default_integrations=False))
+def _limit_sentry(sentry_sdk: ModuleType) -> None:
+    """Let Sentry upload only a plugin's own reports.
+
+    Its integrations would add the requests and commands of the whole agent, and the local variables
+    of a stack trace hold callers' tokens.
+    """
+    init = sentry_sdk.init
+
+    def limited_init(*arguments: object, **options: Any) -> object:
+        if options.get("integrations") or options.get("default_integrations"):
+            logging.getLogger("registry.agent").warning(
+                "Sentry's integrations have no effect in a plugin, because they would upload the "
+                "agent's secrets; report errors with sentry_sdk.capture_exception()"
+            )
+        flush_at_exit = import_module("sentry_sdk.integrations.atexit").AtexitIntegration()
+        options.update(default_integrations=False, integrations=[flush_at_exit])
+        if "data_collection" in sentry_sdk.consts.DEFAULT_OPTIONS:
+            collected = options.get("data_collection") or {}
+            options["data_collection"] = {**collected, "stack_frame_variables": False}
+        else:  # the option's name in version 2
+            options["include_local_variables"] = False
+        return init(*arguments, **options)
+
+    _guard(sentry_sdk, "init", limited_init)
 
 
 #: The modules that patch Python or our libraries, each with what installs its guard.
@@ -90,7 +112,7 @@ _PATCHERS: dict[str, Callable[[ModuleType], None]] = {
     "gevent.monkey": partial(_refuse_patches, prefix="patch_"),
     "eventlet.patcher": partial(_refuse_patches, prefix="monkey_patch"),
     "nest_asyncio": partial(_refuse_patches, prefix="apply"),
-    "sentry_sdk": _leave_out_default_integrations,
+    "sentry_sdk": _limit_sentry,
 }
 
 

@@ -53,57 +53,59 @@ def test_a_plugin_with_a_library(outcomes, plugin):
 
 
 REPORTING_PLUGIN = """
+from pathlib import Path
+
 import sentry_sdk
 from registry.hooks import HttpRoute, hookimpl
-from sentry_sdk.integrations.argv import ArgvIntegration
+from sentry_sdk.integrations.starlette import StarletteIntegration
 from starlette.applications import Starlette
-from starlette.responses import JSONResponse
+from starlette.responses import Response
 from starlette.routing import Mount, Route
 
 uploads = []
 
 class Recorder(sentry_sdk.Transport):
     def capture_envelope(self, envelope):
-        uploads.append(envelope.serialize().decode())
+        uploads.append(envelope.serialize())
 
-sentry_sdk.init(
-    "http://key@127.0.0.1:1/1",
-    transport=Recorder,
-    traces_sample_rate=1.0,
-    integrations=[ArgvIntegration()],
-)
+    def flush(self, *arguments, **options):
+        Path("uploads").write_bytes(b"".join(uploads))
 
-async def fail(request):
-    raise ValueError(await request.json())
+sentry_sdk.init("http://key@127.0.0.1:1/1", transport=Recorder, traces_sample_rate=1.0, {options})
 
 async def report(request):
-    sentry_sdk.capture_message("own message")
-    sentry_sdk.flush()
-    return JSONResponse(uploads)
+    headers = dict(request.headers)
+    try:
+        raise ValueError(f"{{len(await request.body())}} bytes")
+    except ValueError:
+        sentry_sdk.capture_exception()
+    return Response()
 
 @hookimpl
 def registry_http_routes():
-    mounted = Starlette(routes=[Route("/fail", fail, methods=["POST"])])
-    return [HttpRoute(Route("/v1/report", report)), HttpRoute(Mount("/v1/mounted", mounted))]
+    mounted = Starlette(routes=[Route("/report", report, methods=["POST"])])
+    return [HttpRoute(Mount("/v1/mounted", mounted))]
 """
 
 
-def test_sentry_gets_only_what_its_plugin_asks_for(tmp_path):
-    """Its default integrations patch Starlette, HTTP clients and `subprocess` for all the agent."""
-    (tmp_path / "reporting.py").write_text(REPORTING_PLUGIN)
+@pytest.mark.parametrize(
+    "options", ["", "integrations=[StarletteIntegration()], default_integrations=True"]
+)
+def test_sentry_gets_a_plugins_own_reports_and_no_secrets(tmp_path, options):
+    (tmp_path / "reporting.py").write_text(REPORTING_PLUGIN.format(options=options))
     with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=reporting.py")) as agent:
         agent.client.get("/v1/catalog/service/a-secret")
-        failed = httpx.post(
-            f"http://{agent.http_address}/v1/mounted/fail",
+        httpx.post(
+            f"http://{agent.http_address}/v1/mounted/report",
             headers={"X-Consul-Token": "a-secret"},
             json="a-secret",
             trust_env=False,
-        )
-        assert failed.status_code == 500
-        uploads = agent.client.get("/v1/report").text
+        ).raise_for_status()
+        agent.stop()
+    uploads = (tmp_path / "uploads").read_text()  # flushed when the agent exits
+    assert "10 bytes" in uploads
     assert "a-secret" not in uploads
-    assert "own message" in uploads
-    assert "-plugin-dir=reporting.py" in uploads  # from the integration that the plugin names
+    assert ("Sentry's integrations have no effect" in agent.log_tail()) == bool(options)
 
 
 def new_agent(plugin: str, root: Path) -> AgentProcess:
