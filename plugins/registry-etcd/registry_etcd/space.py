@@ -64,8 +64,8 @@ class Space:
             status, quota_bytes = await self._measure()
         except EtcdRefused as error:
             return (f"the size of etcd is unknown ({error}); {_SEE_README}",)
-        if status.used_bytes > quota_bytes * _WARNING_SHARE:
-            used = round(status.used_bytes / (1 << 20))
+        if status.file_bytes > quota_bytes * _WARNING_SHARE:
+            used = round(status.file_bytes / (1 << 20))
             quota = round(quota_bytes / (1 << 20))
             return (f"etcd uses {used} MiB of its quota of {quota} MiB; {_SEE_README}",)
         if self._refusal:

@@ -31,6 +31,7 @@ class WatchReply(NamedTuple):
 class Status(NamedTuple):
     revision: int
     used_bytes: int  # the database without its free pages
+    file_bytes: int  # with them, as etcd compares it with the quota
 
 
 def encode(*fields: tuple[int, int | bytes]) -> bytes:
@@ -138,7 +139,7 @@ def written_revision(reply: bytes) -> int:
 
 def status(reply: bytes) -> Status:
     fields = decode(reply)
-    return Status(sum(decode(fields[1][0])[3]), sum(fields[9]))
+    return Status(sum(decode(fields[1][0])[3]), sum(fields[9]), sum(fields[3]))
 
 
 def found_pairs(reply: bytes) -> list[list[Pair]]:

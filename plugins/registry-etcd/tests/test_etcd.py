@@ -262,6 +262,17 @@ async def test_without_compactions_a_warning_comes_first(tmp_path: Path, log_on:
         assert await has_history(etcd, first)
 
 
+async def test_the_warning_counts_free_pages_as_etcd_does(tmp_path: Path, log_on: Opener) -> None:
+    with LocalEtcd(tmp_path, arguments=["--quota-backend-bytes=8000000", COMMIT]) as etcd:
+        log = log_on(etcd, compact=False)
+        while not (await log.describe()).warnings:
+            await write_garbage(log, 1)
+        await compact(etcd)
+        assert (await log.describe()).warnings
+        await administer(etcd.settings, "Maintenance/Defragment")
+        assert not (await log.describe()).warnings
+
+
 async def test_a_late_quota_is_read_again(etcd: LocalEtcd, log_on: Opener) -> None:
     log = log_on(etcd)
     with patch("registry_etcd.space.read_quota_bytes", side_effect=[TimeoutError, 1]):
