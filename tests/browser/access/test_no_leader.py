@@ -90,16 +90,19 @@ def test_all_pages_work_without_a_leader(
         lambda: b"banner" in admin.get("/v1/kv/", {"keys": True, "stale": True}).body,
         "the last write on the survivor",
     )
+    overview = open_window(survivor)
+    loading = unanswered(overview)
+    overview.goto("overview")
+    sign_in(overview)
+    expect(overview.get_by_role("main")).to_contain_text("Can tolerate 1 server failure")
+
     early = open_window(client)
     early.goto("kv/config/banner")
     sign_in(early)
     expect(early.get_by_role("main")).to_contain_text("before")
 
-    overview = open_window(survivor)
-    overview.goto("overview")
-    sign_in(overview)
-    expect(overview.get_by_role("main")).to_contain_text("Can tolerate 1 server failure")
-
+    # Reads that wait for a leader can take all six connections, which the leader check needs too.
+    wait_for_answers(overview, loading)
     for server in lost:
         server.kill()
     expect(overview.get_by_role("main")).to_contain_text("no leader", timeout=60_000)

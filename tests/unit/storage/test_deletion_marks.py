@@ -229,9 +229,10 @@ def fill(store: RocksStore, size_bytes: int) -> Path:
     for key in (b"sa", b"sz"):
         batch.put(key, random.Random(key).randbytes(size_bytes // 2))
     store.write(batch)
-    store._database.flush()
-    (table,) = store.directory.glob("*.sst")
-    return table
+    # RocksDB itself would rewrite a table that was only flushed, once, when a snapshot is closed.
+    store._compactor._files.compact()
+    (table,) = store._database.live_files()
+    return store.directory / table["name"].lstrip("/")
 
 
 def is_rewritten(store: RocksStore, table: Path) -> bool:
