@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import signal
+import socket
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
@@ -21,6 +23,30 @@ def handled_by(
     finally:
         for number, previous in before:
             signal.signal(number, previous)
+
+
+@contextmanager
+def woken_by_signals(wake: Callable[[], None]) -> Iterator[None]:
+    """Call `wake` in a thread after each handled signal inside the `with` block.
+
+    Python runs handlers only in the main thread. If the kernel gives a signal to another thread, as
+    it may for two signals in a row, a waiting main thread would not notice it.
+    """
+    receiving, sending = socket.socketpair()
+    sending.setblocking(False)
+
+    def listen() -> None:
+        with receiving:
+            while receiving.recv(64):
+                wake()
+
+    threading.Thread(target=listen, name="signals", daemon=True).start()
+    with sending:
+        before = signal.set_wakeup_fd(sending.fileno(), warn_on_full_buffer=False)
+        try:
+            yield
+        finally:
+            signal.set_wakeup_fd(before)
 
 
 def signals_named(*names: str) -> list[signal.Signals]:

@@ -175,6 +175,18 @@ def test_a_program_on_a_terminal_gets_a_signal_once(start: Start, is_foreground:
         assert process.wait(60) == 0
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux takes a thread's id in kill()")
+def test_a_signal_that_another_thread_gets_is_passed_on(start: Start) -> None:
+    """The kernel chooses another thread if the main thread still has an earlier signal."""
+    Path("notes.py").write_text(NOTES_SIGNALS)
+    process = start("--", sys.executable, "notes.py")
+    wait_for_log("started 1")
+    threads = {int(each) for each in os.listdir(f"/proc/{process.pid}/task")}
+    os.kill(min(threads - {process.pid}), signal.SIGHUP)
+    wait_for_log("started 1", "HUP")
+    assert process.wait(60) == 0
+
+
 @pytest.mark.parametrize("words", [["-once"], []], ids=["once", "following"])
 def test_ctrl_c_is_left_to_the_program(agent: Client, start: Start, words: list[str]) -> None:
     keyboard, terminal = os.openpty()

@@ -24,7 +24,7 @@ from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import Protocol
 
-from registry.cli.processes import handled_by, signals_named
+from registry.cli.processes import handled_by, signals_named, woken_by_signals
 from registry.programs.program import Program, inherited_descriptors
 
 #: Signals that end the program and this command, as the stop signal does.
@@ -75,7 +75,11 @@ class Changed:
     changes_left_out: tuple[str, ...] = ()  # changed values that the program does not get
 
 
-Event = Ended | Signalled | Drained | Changed
+class Woken:
+    """The event that only ends the main thread's wait, so that it can run a signal's handler."""
+
+
+Event = Ended | Signalled | Drained | Changed | Woken
 Events = SimpleQueue[Event]
 
 
@@ -148,7 +152,10 @@ class Supervisor:
         # Leave ignored signals ignored, as they are under nohup and in background jobs.
         caught = {*PASSED_ON, *map(signal.Signals, self._ending)} - {*signals_named("KILL", "STOP")}
         heeded = [each for each in caught if signal.getsignal(each) is not signal.SIG_IGN]
-        with handled_by(self._signalled, *heeded):
+        with (
+            woken_by_signals(lambda: self._events.put(Woken())),
+            handled_by(self._signalled, *heeded),
+        ):
             return self._supervise(first)
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
@@ -169,7 +176,7 @@ class Supervisor:
                     self._send_stop_signal(program)
             elif isinstance(event, Changed):
                 self._take(event, program)
-            else:
+            elif isinstance(event, Ended):
                 status = _status(program.wait())
                 if status == 0 and program.has_left_processes and not self._is_stopping:
                     self._say(
