@@ -6,47 +6,69 @@ import signal
 import socket
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
+
+#: The delay before we repeat an interruption that Python has missed.
+_AGAIN_S = 0.01
 
 
 @contextmanager
 def handled_by(
     handler: Callable[[int, FrameType | None], Any] | signal.Handlers, *numbers: signal.Signals
 ) -> Iterator[None]:
-    """Use `handler` for these signals inside the `with` block."""
-    before = [(number, signal.signal(number, handler)) for number in numbers]
-    try:
-        yield
-    finally:
-        for number, previous in before:
-            signal.signal(number, previous)
-
-
-@contextmanager
-def woken_by_signals(wake: Callable[[], None]) -> Iterator[None]:
-    """Call `wake` in a thread after each handled signal inside the `with` block.
-
-    Python runs handlers only in the main thread. If the kernel gives a signal to another thread, as
-    it may for two signals in a row, a waiting main thread would not notice it.
-    """
-    receiving, sending = socket.socketpair()
-    sending.setblocking(False)
-
-    def listen() -> None:
-        with receiving:
-            while receiving.recv(64):
-                wake()
-
-    threading.Thread(target=listen, name="signals", daemon=True).start()
-    with sending:
-        before = signal.set_wakeup_fd(sending.fileno(), warn_on_full_buffer=False)
+    """Use `handler` for these signals inside the `with` block. SIGURG must not be among them."""
+    with _main_thread_woken():
+        before = [(number, signal.signal(number, handler)) for number in numbers]
         try:
             yield
         finally:
-            signal.set_wakeup_fd(before)
+            for number, previous in before:
+                signal.signal(number, previous)
+
+
+@contextmanager
+def _main_thread_woken() -> Iterator[None]:
+    """After each signal, interrupt the main thread with SIGURG, which has no other effect.
+
+    Python runs handlers only in the main thread, and does not end its wait for them. But the kernel
+    may choose another thread, as it does after Ctrl-Z and `kill`, or for two signals in a row.
+    """
+    if sys.platform == "win32" or callable(signal.getsignal(signal.SIGURG)):  # an outer block
+        yield
+        return
+    main_thread = threading.get_ident()
+    receiving, sending = socket.socketpair()
+    sending.setblocking(False)
+    has_woken = is_over = False
+
+    def note_waking(number: int, frame: FrameType | None) -> None:
+        nonlocal has_woken
+        has_woken = True
+
+    def listen() -> None:
+        nonlocal has_woken
+        with receiving:
+            while numbers := receiving.recv(64):
+                has_woken = set(numbers) == {signal.SIGURG}
+                # A signal that arrives just before a wait begins does not end that wait.
+                while not (has_woken or is_over):
+                    signal.pthread_kill(main_thread, signal.SIGURG)
+                    time.sleep(_AGAIN_S)
+
+    threading.Thread(target=listen, name="signals", daemon=True).start()
+    with sending:
+        old_handler = signal.signal(signal.SIGURG, note_waking)
+        old_file = signal.set_wakeup_fd(sending.fileno(), warn_on_full_buffer=False)
+        try:
+            yield
+        finally:
+            is_over = True
+            signal.set_wakeup_fd(old_file)
+            signal.signal(signal.SIGURG, old_handler)
 
 
 def signals_named(*names: str) -> list[signal.Signals]:
@@ -59,10 +81,6 @@ def ending_signals() -> list[signal.Signals]:
     optional = signals_named("HUP", "QUIT")
     heeded = [number for number in optional if signal.getsignal(number) is not signal.SIG_IGN]
     return [signal.SIGTERM, *heeded]
-
-
-#: The delay before a `KeyboardInterrupt` that Python has swallowed is raised again.
-_AGAIN_S = 0.01
 
 
 @contextmanager

@@ -24,7 +24,7 @@ from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import Protocol
 
-from registry.cli.processes import handled_by, signals_named, woken_by_signals
+from registry.cli.processes import handled_by, signals_named
 from registry.programs.program import Program, inherited_descriptors
 
 #: Signals that end the program and this command, as the stop signal does.
@@ -33,6 +33,8 @@ ENDING = signals_named("INT", "TERM")
 PASSED_ON = signals_named("HUP", "QUIT", "USR1", "USR2", "WINCH")
 #: Signals that a terminal sends to its whole foreground process group.
 FROM_TERMINAL = signals_named("INT", "QUIT", "WINCH")
+#: Signals that `handled_by` cannot take, although they may be the program's stop signal.
+NEVER_HANDLED = set(signals_named("KILL", "STOP", "URG"))
 
 #: If the program fails during a rollout, how long to wait for the release to be rolled back.
 ROLL_BACK_S = 30.0
@@ -75,11 +77,7 @@ class Changed:
     changes_left_out: tuple[str, ...] = ()  # changed values that the program does not get
 
 
-class Woken:
-    """The event that only ends the main thread's wait, so that it can run a signal's handler."""
-
-
-Event = Ended | Signalled | Drained | Changed | Woken
+Event = Ended | Signalled | Drained | Changed
 Events = SimpleQueue[Event]
 
 
@@ -150,12 +148,9 @@ class Supervisor:
         Raises `OSError` if it cannot be started.
         """
         # Leave ignored signals ignored, as they are under nohup and in background jobs.
-        caught = {*PASSED_ON, *map(signal.Signals, self._ending)} - {*signals_named("KILL", "STOP")}
+        caught = {*PASSED_ON, *map(signal.Signals, self._ending)} - NEVER_HANDLED
         heeded = [each for each in caught if signal.getsignal(each) is not signal.SIG_IGN]
-        with (
-            woken_by_signals(lambda: self._events.put(Woken())),
-            handled_by(self._signalled, *heeded),
-        ):
+        with handled_by(self._signalled, *heeded):
             return self._supervise(first)
 
     def _signalled(self, number: int, frame: FrameType | None) -> None:
@@ -176,7 +171,7 @@ class Supervisor:
                     self._send_stop_signal(program)
             elif isinstance(event, Changed):
                 self._take(event, program)
-            elif isinstance(event, Ended):
+            else:
                 status = _status(program.wait())
                 if status == 0 and program.has_left_processes and not self._is_stopping:
                     self._say(

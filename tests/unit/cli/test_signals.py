@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import signal
 import sys
+import threading
 import time
+from queue import SimpleQueue
 
 import pytest
 
-from registry.cli.processes import ended_by_signals
+from registry.cli.processes import ended_by_signals, handled_by
 
-NUMBERS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)
+NUMBERS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM, signal.SIGURG)
 
 
 class SignalWhileFinalized:
@@ -40,6 +42,23 @@ def test_a_signal_interrupts(number: signal.Signals) -> None:
 def test_an_interrupt_that_python_drops_is_raised_again(number: signal.Signals) -> None:
     with pytest.raises(KeyboardInterrupt), ended_by_signals():
         finalize_and_wait(number)
+
+
+def test_a_signal_that_another_thread_gets_ends_the_wait_of_the_main_thread() -> None:
+    """The kernel may choose any thread, for example after Ctrl-Z and `kill`."""
+    handled, asked = SimpleQueue[int](), SimpleQueue[int]()
+
+    def take_signals() -> None:
+        while number := asked.get():
+            signal.raise_signal(number)  # in this thread
+
+    threading.Thread(target=take_signals, daemon=True).start()
+    with ended_by_signals(), handled_by(lambda number, _: handled.put(number), signal.SIGUSR1):
+        for _ in range(20):
+            asked.put(signal.SIGUSR1)
+            assert handled.get(timeout=20) == signal.SIGUSR1
+    asked.put(0)
+    assert handled.empty()
 
 
 def test_the_old_handlers_are_restored() -> None:
