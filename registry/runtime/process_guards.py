@@ -1,6 +1,6 @@
 """Stops plugins from making those changes to the process that the agent cannot ignore.
 
-The guards act on calls outside the main thread, where plugins are imported and called. So they do
+Most guards act on calls outside the main thread, where plugins are imported and called. So they do
 not restrict a plugin's forked child. They prevent accidents, and are no defence against a hostile
 plugin. `start_state` has the changes that the agent can ignore.
 """
@@ -83,12 +83,14 @@ def _refuse_patches(module: ModuleType, prefix: str) -> None:
 def _limit_sentry(sentry_sdk: ModuleType) -> None:
     """Let Sentry upload only a plugin's own reports.
 
-    Its integrations would add the requests and commands of the whole agent, and the local variables
-    of a stack trace hold callers' tokens.
+    Its integrations would add the requests and commands of the whole agent. The local variables of
+    a stack trace hold callers' tokens, and so does the request that its middleware adds.
+    This guard acts in the main thread too, where log engines run.
     """
-    init = sentry_sdk.init
+    init = sentry_sdk.Client.__init__
+    known = sentry_sdk.consts.DEFAULT_OPTIONS
 
-    def limited_init(*arguments: object, **options: Any) -> object:
+    def limited_init(*arguments: object, **options: Any) -> None:
         if options.get("integrations") or options.get("default_integrations"):
             logging.getLogger("registry.agent").warning(
                 "Sentry's integrations have no effect in a plugin, because they would upload the "
@@ -96,14 +98,23 @@ def _limit_sentry(sentry_sdk: ModuleType) -> None:
             )
         flush_at_exit = import_module("sentry_sdk.integrations.atexit").AtexitIntegration()
         options.update(default_integrations=False, integrations=[flush_at_exit])
-        if "data_collection" in sentry_sdk.consts.DEFAULT_OPTIONS:
+        if "data_collection" in known:
             collected = options.get("data_collection") or {}
             options["data_collection"] = {**collected, "stack_frame_variables": False}
         else:  # the option's name in version 2
             options["include_local_variables"] = False
-        return init(*arguments, **options)
+        for name in {"before_send", "before_send_transaction"} & {*known}:
+            options[name] = partial(_without_request, options.get(name))
+        init(*arguments, **options)
 
-    _guard(sentry_sdk, "init", limited_init)
+    sentry_sdk.Client.__init__ = limited_init
+
+
+def _without_request(
+    before_send: Callable[..., object] | None, event: dict[str, object], hint: object
+) -> object:
+    event.pop("request", None)
+    return before_send(event, hint) if before_send else event
 
 
 #: The modules that patch Python or our libraries, each with what installs its guard.

@@ -57,6 +57,7 @@ from pathlib import Path
 
 import sentry_sdk
 from registry.hooks import HttpRoute, hookimpl
+from sentry_sdk.integrations.asgi import SentryAsgiMiddleware
 from sentry_sdk.integrations.starlette import StarletteIntegration
 from starlette.applications import Starlette
 from starlette.responses import Response
@@ -71,7 +72,8 @@ class Recorder(sentry_sdk.Transport):
     def flush(self, *arguments, **options):
         Path("uploads").write_bytes(b"".join(uploads))
 
-sentry_sdk.init("http://key@127.0.0.1:1/1", transport=Recorder, traces_sample_rate=1.0, {options})
+options = dict(dsn="http://key@127.0.0.1:1/1", transport=Recorder, traces_sample_rate=1.0)
+{setup}
 
 async def report(request):
     headers = dict(request.headers)
@@ -84,15 +86,21 @@ async def report(request):
 @hookimpl
 def registry_http_routes():
     mounted = Starlette(routes=[Route("/report", report, methods=["POST"])])
-    return [HttpRoute(Mount("/v1/mounted", mounted))]
+    return [HttpRoute(Mount("/v1/mounted", SentryAsgiMiddleware(mounted)))]
 """
 
 
 @pytest.mark.parametrize(
-    "options", ["", "integrations=[StarletteIntegration()], default_integrations=True"]
+    "setup",
+    [
+        "sentry_sdk.init(**options)",
+        "sentry_sdk.init(**options, integrations=[StarletteIntegration()], default_integrations=1)",
+        "sentry_sdk.get_global_scope().set_client(sentry_sdk.Client(**options))",
+    ],
+    ids=["init", "integrations", "client"],
 )
-def test_sentry_gets_a_plugins_own_reports_and_no_secrets(tmp_path, options):
-    (tmp_path / "reporting.py").write_text(REPORTING_PLUGIN.format(options=options))
+def test_sentry_gets_a_plugins_own_reports_and_no_secrets(tmp_path, setup):
+    (tmp_path / "reporting.py").write_text(REPORTING_PLUGIN.format(setup=setup))
     with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=reporting.py")) as agent:
         agent.client.get("/v1/catalog/service/a-secret")
         httpx.post(
@@ -105,7 +113,8 @@ def test_sentry_gets_a_plugins_own_reports_and_no_secrets(tmp_path, options):
     uploads = (tmp_path / "uploads").read_text()  # flushed when the agent exits
     assert "10 bytes" in uploads
     assert "a-secret" not in uploads
-    assert ("Sentry's integrations have no effect" in agent.log_tail()) == bool(options)
+    assert '"request":' not in uploads  # older versions of Sentry do not filter its headers
+    assert ("Sentry's integrations have no effect" in agent.log_tail()) == ("integrations" in setup)
 
 
 def new_agent(plugin: str, root: Path) -> AgentProcess:
