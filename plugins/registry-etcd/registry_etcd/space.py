@@ -65,9 +65,12 @@ class Space:
         except EtcdRefused as error:
             return (f"the size of etcd is unknown ({error}); {_SEE_README}",)
         if status.file_bytes > quota_bytes * _WARNING_SHARE:
-            used = round(status.file_bytes / (1 << 20))
-            quota = round(quota_bytes / (1 << 20))
-            return (f"etcd uses {used} MiB of its quota of {quota} MiB; {_SEE_README}",)
+            sizes = status.file_bytes, status.file_bytes - status.used_bytes, quota_bytes
+            file, free, quota = (round(size / (1 << 20)) for size in sizes)
+            return (
+                f"etcd's file takes {file} MiB of its quota of {quota} MiB, and `etcdctl defrag` "
+                f"would free {free} MiB; {_SEE_README}",
+            )
         if self._refusal:
             return (f"etcd refuses to compact its history ({self._refusal}); {_SEE_README}",)
         return ()
