@@ -17,7 +17,7 @@ from registry.cli.command import (
     UsageError,
     usage_line,
 )
-from registry.cli.output import drop_output, warn, write_utf8
+from registry.cli.output import drop_output, fill_closed_streams, warn, write_utf8
 from registry.cli.table import COMMANDS, EVERYDAY, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
 from registry.values.text.goflags import FlagError, HelpWanted, MisplacedFlag, parse_flags
@@ -39,6 +39,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from registry.cli.completion import complete
 
         return complete(os.environ["COMP_LINE"], os.environ.get("COMP_POINT"))
+    fill_closed_streams()
     write_utf8()
     try:
         status = _dispatch(words)

@@ -28,13 +28,27 @@ class _Terminal(io.TextIOWrapper):
         return len(text)
 
 
+def fill_closed_streams() -> None:
+    """Open the null device in place of each closed standard stream, as after `2>&-`.
+
+    Otherwise our next file or socket would take its number, and a child would use it as the stream.
+    Reading stdin and writing stdout still fail, so that no input or result is silently lost.
+    """
+    for name, access, mode in (
+        ("stdin", os.O_WRONLY, "r"),
+        ("stdout", os.O_RDONLY, "w"),
+        ("stderr", os.O_WRONLY, "w"),
+    ):
+        if getattr(sys, name) is None:
+            descriptor = os.open(os.devnull, access)  # the lowest free number
+            os.set_inheritable(descriptor, True)
+            setattr(sys, name, os.fdopen(descriptor, mode))
+
+
 def write_utf8() -> None:
     """Print UTF-8 in every locale. Arguments that are not valid UTF-8 are printed byte for byte."""
     if type(sys.stdout) is io.TextIOWrapper and sys.stdout.isatty():
         sys.stdout = _Terminal(sys.stdout.buffer, line_buffering=True)
-    # Stdout is closed, so `print` would silently do nothing. Use a read-only file to make it fail.
-    if vars(sys)["stdout"] is None:
-        sys.stdout = open(os.open(os.devnull, os.O_RDONLY), "w")  # noqa: SIM115 - writes fail
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors="surrogateescape")

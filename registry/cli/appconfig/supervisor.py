@@ -125,7 +125,7 @@ class Supervisor:
         self._grace_s = grace_s
         self._stop_signal = stop_signal
         self._say = say
-        self._on_terminal = sys.stdin is not None and sys.stdin.isatty()
+        self._on_terminal = sys.stdin.isatty()
         self._newest = Changed({})
         self._reload_signal = reload_signal
         self._on_running = on_running

@@ -259,6 +259,13 @@ def test_the_session_ends_with_its_node_and_delays_the_next_holder(agent: AgentP
     assert (mine["NodeChecks"], mine["TTL"], mine["LockDelay"]) == (["serfHealth"], "15s", 15e9)
 
 
+def test_a_closed_stream_does_not_become_one_of_our_sockets(agent: AgentProcess) -> None:
+    program = "test -c /dev/fd/0 && test -c /dev/fd/2 && echo unheard >&2 && echo done"
+    words = "lock", f"-http-addr={agent.http_address}", "-pass-stdin", "closed", program
+    closing = "sh", "-c", 'exec "$@" <&- 2>&-', "sh", sys.executable, "-m", "registry"
+    assert subprocess.check_output([*closing, *words], timeout=30) == b"done\n"
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_stops_the_program(agent: AgentProcess, number: signal.Signals) -> None:
     name = f"signal-{number.name}"

@@ -554,6 +554,15 @@ def test_kv_get_imports_few_modules(agent: AgentProcess) -> None:
     assert (done.stdout, done.stderr) == ("value\n0 []\n", "")
 
 
+@pytest.mark.parametrize("words", ["kv put key - <&-", "version >&-"])
+def test_using_a_closed_stream_is_an_error(words: str) -> None:
+    command = f'"$0" -m registry {words}'
+    done = subprocess.run(["sh", "-c", command, sys.executable], capture_output=True, text=True)
+    [line] = done.stderr.splitlines()
+    assert done.returncode == 1
+    assert "Bad file descriptor" in line
+
+
 def test_a_closed_pipe_causes_no_message(agent: AgentProcess) -> None:
     for number in range(8):
         agent.client.kv_put(f"pipe/{number}", b"x" * 100_000)
