@@ -81,16 +81,13 @@ def _refuse_patches(module: ModuleType, prefix: str) -> None:
 
 
 def _limit_sentry(sentry_sdk: ModuleType) -> None:
-    """Let Sentry upload only a plugin's own reports.
+    """Let Sentry upload only a plugin's own reports, also from the main thread.
 
-    Its integrations would add the requests and commands of the whole agent. The local variables of
-    a stack trace hold callers' tokens, and so does the request that its middleware adds.
-    This guard acts in the main thread too, where log engines run.
+    Its integrations would add the requests and commands of the whole agent.
     """
     init = sentry_sdk.Client.__init__
-    known = sentry_sdk.consts.DEFAULT_OPTIONS
 
-    def limited_init(*arguments: object, **options: Any) -> None:
+    def limited_init(client: Any, *arguments: object, **options: Any) -> None:
         if options.get("integrations") or options.get("default_integrations"):
             logging.getLogger("registry.agent").warning(
                 "Sentry's integrations have no effect in a plugin, because they would upload the "
@@ -98,23 +95,23 @@ def _limit_sentry(sentry_sdk: ModuleType) -> None:
             )
         flush_at_exit = import_module("sentry_sdk.integrations.atexit").AtexitIntegration()
         options.update(default_integrations=False, integrations=[flush_at_exit])
-        if "data_collection" in known:
-            collected = options.get("data_collection") or {}
-            options["data_collection"] = {**collected, "stack_frame_variables": False}
-        else:  # the option's name in version 2
-            options["include_local_variables"] = False
-        for name in {"before_send", "before_send_transaction"} & {*known}:
-            options[name] = partial(_without_request, options.get(name))
-        init(*arguments, **options)
+        init(client, *arguments, **options)
+        for name in {"before_send", "before_send_transaction"} & {*client.options}:
+            client.options[name] = partial(_without_tokens, client.options[name])
 
     sentry_sdk.Client.__init__ = limited_init
 
 
-def _without_request(
-    before_send: Callable[..., object] | None, event: dict[str, object], hint: object
-) -> object:
+def _without_tokens(before_send: Callable[..., Any] | None, event: Any, hint: object) -> object:
+    """Apply the plugin's own filter to a Sentry event, then remove its request and variables."""
+    if before_send and (event := before_send(event, hint)) is None:
+        return None
     event.pop("request", None)
-    return before_send(event, hint) if before_send else event
+    for kind in ("exception", "threads"):
+        for each in event.get(kind, {}).get("values", ()):
+            for frame in (each.get("stacktrace") or {}).get("frames", ()):
+                frame.pop("vars", None)
+    return event
 
 
 #: The modules that patch Python or our libraries, each with what installs its guard.

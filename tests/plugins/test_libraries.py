@@ -72,7 +72,11 @@ class Recorder(sentry_sdk.Transport):
     def flush(self, *arguments, **options):
         Path("uploads").write_bytes(b"".join(uploads))
 
+def note_method(event, hint):
+    return {{**event, "tags": {{"method": event["request"]["method"]}}}}
+
 options = dict(dsn="http://key@127.0.0.1:1/1", transport=Recorder, traces_sample_rate=1.0)
+options.update(before_send=note_method, attach_stacktrace=True)
 {setup}
 
 async def report(request):
@@ -81,6 +85,7 @@ async def report(request):
         raise ValueError(f"{{len(await request.body())}} bytes")
     except ValueError:
         sentry_sdk.capture_exception()
+    sentry_sdk.capture_message("with the stack of this thread")
     return Response()
 
 @hookimpl
@@ -112,6 +117,7 @@ def test_sentry_gets_a_plugins_own_reports_and_no_secrets(tmp_path, setup):
         agent.stop()
     uploads = (tmp_path / "uploads").read_text()  # flushed when the agent exits
     assert "10 bytes" in uploads
+    assert uploads.count('"tags":{"method":"POST"}') == 2
     assert "a-secret" not in uploads
     assert '"request":' not in uploads  # older versions of Sentry do not filter its headers
     assert ("Sentry's integrations have no effect" in agent.log_tail()) == ("integrations" in setup)
