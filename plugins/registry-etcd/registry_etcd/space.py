@@ -65,11 +65,10 @@ class Space:
         except EtcdRefused as error:
             return (f"the size of etcd is unknown ({error}); {_SEE_README}",)
         if status.file_bytes > quota_bytes * _WARNING_SHARE:
-            sizes = status.file_bytes, status.file_bytes - status.used_bytes, quota_bytes
-            file, free, quota = (round(size / (1 << 20)) for size in sizes)
+            size, quota = (round(each / (1 << 20)) for each in (status.file_bytes, quota_bytes))
             return (
-                f"etcd's file takes {file} MiB of its quota of {quota} MiB, and `etcdctl defrag` "
-                f"would free {free} MiB; {_SEE_README}",
+                f"etcd's file, with its free pages, takes {size} MiB of its quota of {quota} MiB; "
+                f"{_SEE_README}",
             )
         if self._refusal:
             return (f"etcd refuses to compact its history ({self._refusal}); {_SEE_README}",)
