@@ -32,17 +32,17 @@ def fill_closed_streams() -> None:
     """Open the null device in place of each closed standard stream, as after `2>&-`.
 
     Otherwise our next file or socket would take its number, and a child would use it as the stream.
-    Reading stdin and writing stdout still fail, so that no input or result is silently lost.
+    Our own use of stdin and stdout still fails, so that no input or result is silently lost.
     """
-    for name, access, mode in (
-        ("stdin", os.O_WRONLY, "r"),
-        ("stdout", os.O_RDONLY, "w"),
-        ("stderr", os.O_WRONLY, "w"),
-    ):
-        if getattr(sys, name) is None:
-            descriptor = os.open(os.devnull, access)  # the lowest free number
-            os.set_inheritable(descriptor, True)
-            setattr(sys, name, os.fdopen(descriptor, mode))
+    closed = [name for name in ("stdin", "stdout", "stderr") if getattr(sys, name) is None]
+    for _ in closed:
+        os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # takes the lowest free number
+    if "stdin" in closed:
+        sys.stdin = os.fdopen(os.open(os.devnull, os.O_WRONLY))
+    if "stdout" in closed:
+        sys.stdout = os.fdopen(os.open(os.devnull, os.O_RDONLY), "w")
+    if "stderr" in closed:
+        sys.stderr = os.fdopen(2, "w")
 
 
 def write_utf8() -> None:
@@ -102,7 +102,7 @@ def say_bytes(data: bytes) -> None:
 
 def drop_output() -> None:
     """Discard unwritten output, so that the interpreter does not try to write it at exit."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def warn(text: str) -> None:

@@ -242,7 +242,7 @@ def _degraded(text: str) -> int:
 
 def _confirm(danger: str) -> None:
     """Raise `CommandError` unless a person at a terminal agrees."""
-    if not (sys.stdin and sys.stdin.isatty()):
+    if not sys.stdin.isatty():
         raise CommandError(f"{screen.plain(danger)}. Nothing was changed; -force does it anyway")
     print(f"{screen.plain(danger)}. Continue? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):

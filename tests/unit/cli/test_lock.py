@@ -259,11 +259,13 @@ def test_the_session_ends_with_its_node_and_delays_the_next_holder(agent: AgentP
     assert (mine["NodeChecks"], mine["TTL"], mine["LockDelay"]) == (["serfHealth"], "15s", 15e9)
 
 
-def test_a_closed_stream_does_not_become_one_of_our_sockets(agent: AgentProcess) -> None:
-    program = "test -c /dev/fd/0 && test -c /dev/fd/2 && echo unheard >&2 && echo done"
-    words = "lock", f"-http-addr={agent.http_address}", "-pass-stdin", "closed", program
-    closing = "sh", "-c", 'exec "$@" <&- 2>&-', "sh", sys.executable, "-m", "registry"
-    assert subprocess.check_output([*closing, *words], timeout=30) == b"done\n"
+@pytest.mark.parametrize("closed", ["2>&-", "<&- >&- 2>&-"])
+def test_the_program_can_use_streams_that_were_closed(agent: AgentProcess, closed: str) -> None:
+    """It must not get one of our sockets in their place, which would fill up."""
+    program = "test -c /dev/fd/2 && cat && echo out && echo error >&2"
+    flags = f"-http-addr={agent.http_address}", "-pass-stdin", "-child-exit-code"
+    closing = "sh", "-c", f'exec "$@" {closed}', "sh", sys.executable, "-m", "registry"
+    subprocess.run([*closing, "lock", *flags, "closed", program], input=b"", timeout=30, check=True)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
