@@ -555,8 +555,8 @@ def test_kv_get_imports_few_modules(agent: AgentProcess) -> None:
 
 
 @pytest.mark.parametrize("words", ["kv put key - <&-", "version >&-"])
-def test_using_a_closed_stream_is_an_error(words: str) -> None:
-    command = f'"$0" -m registry {words}'
+def test_using_a_closed_stream_is_an_error(agent: AgentProcess, words: str) -> None:
+    command = f'REGISTRY_HTTP_ADDR={agent.http_address} "$0" -m registry {words}'
     done = subprocess.run(["sh", "-c", command, sys.executable], capture_output=True, text=True)
     [line] = done.stderr.splitlines()
     assert done.returncode == 1
