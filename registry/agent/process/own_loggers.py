@@ -16,7 +16,7 @@ _LEVEL_NAMES = {level: logging.getLevelName(level) for level in range(10, 60, 10
 
 
 class _OwnLogger(logging.Logger):
-    # Sentry replaces this method of `Logger`, and would upload our errors with their variables.
+    # Monitoring libraries replace this method of `Logger`, and would upload our records.
     callHandlers = logging.Logger.callHandlers
 
     def makeRecord(self, *arguments: Any) -> logging.LogRecord:
