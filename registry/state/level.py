@@ -29,7 +29,7 @@ from registry.values.fields.bounds import Unsigned
 from registry.values.fields.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
-FEATURE_LEVEL: Final = 5
+FEATURE_LEVEL: Final = 6
 
 #: The level of the previous minor version. A server refuses the clusters, log entries and snapshots
 #: of lower levels. It still reads the rows that they have left in the state.

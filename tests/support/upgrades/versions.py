@@ -33,6 +33,7 @@ NEXT_LEVEL = FEATURE_LEVEL + 1
 FORMER_VERSIONS = {
     "0.11.0": ("9526afea5", 3),
     "0.12.0": ("77a5cc41b", 4),
+    "0.13.0": ("34c957087", 5),
 }
 
 #: Python runs this first. The package that it imports is the one that the agent runs.
