@@ -54,6 +54,7 @@ _BASE = RAFT + b"b"
 _PENDING = RAFT + b"p"
 _RECOVERY = RAFT + b"r"
 _RECOVERED_IDS = RAFT + b"c"  # the cluster ids before and after the last manual recovery
+_RECOVERED_TERM = RAFT + b"t"  # the term that the last manual recovery began
 _ORIGIN = RAFT + b"o"
 _ENGINE_NOTES = RAFT + b"e"
 _LOG = RAFT + b"l"
@@ -260,11 +261,18 @@ class DiskLog:
         """Whether no Raft state was ever written here: no term, no log, no snapshot (R-55)."""
         return not (self._terms or self._base.index or self.hard_state.term or self.pending_install)
 
-    def last_used_cluster_id(self) -> str:
-        """The cluster id, ignoring manual recoveries that no entry has followed (R-60)."""
+    def last_used_cluster_id(self, applied_index: int) -> str:
+        """The cluster id, ignoring manual recoveries after which no entry was applied (R-60).
+
+        An entry that a leader has only appended does not count, nor does a snapshot of the
+        recovered state: the other survivors may never have got either.
+        """
         present = self.identity.cluster_id if self.identity else ""
         before, after = _read(self._store, _RECOVERED_IDS, tuple[str, str]) or ("", "")
-        is_unused = self._base.id == RECOVERED and not self._terms
+        first_term = _read(self._store, _RECOVERED_TERM, int) or 0
+        if self._base.id == RECOVERED:  # version 0.13 does not store the term
+            first_term = max(first_term, self._base.term + 1)
+        is_unused = (self.term(applied_index) or 0) < first_term
         # The ids are outdated if version 0.12, which does not store them, has recovered since.
         return before if is_unused and after == present else present
 
@@ -326,18 +334,25 @@ class DiskLog:
         self.save(HardState(term=1), [entry])
 
     def recover(
-        self, meta: SnapshotMeta, hard_state: HardState, identity: ServerIdentity, recovery: str
+        self,
+        meta: SnapshotMeta,
+        hard_state: HardState,
+        identity: ServerIdentity,
+        recovery: str,
+        former_id: str = "",
     ) -> None:
         """Empty the log for a manual recovery (R-59), so that it continues after `meta`.
 
         `recovery` identifies the operator's order, so that the order is not executed twice.
+        `former_id` is the cluster id from which the new id was derived.
         """
         batch = Batch()
         batch.put(_IDENTITY, _frame(identity))
         batch.put(_HARD_STATE, _frame(hard_state))
         batch.put(_RECOVERY, _frame(recovery))
         if recovery:
-            batch.put(_RECOVERED_IDS, _frame((self.last_used_cluster_id(), identity.cluster_id)))
+            batch.put(_RECOVERED_IDS, _frame((former_id, identity.cluster_id)))
+            batch.put(_RECOVERED_TERM, _frame(hard_state.term))
         batch.delete(_ORIGIN)  # trust this directory even if it is a copy: the operator chose it
         self._restart_after(meta, batch)
         self.identity = identity

@@ -13,11 +13,12 @@ write that was never acknowledged may appear.
 
 The servers that are left out still have the old list, and could outvote the recovered servers. So
 the cluster gets a new id, computed from the old id and the list: all survivors compute the same id,
-and ignore every other server until it is wiped (R-60). Survivors whose logs have diverged cannot
-both be right: a server whose entries contradict the leader's log stops, and must be wiped too.
+and ignore every other server until it is wiped (R-60). `left_out` keeps those servers from
+starting. Survivors whose logs have diverged cannot both be right: a server whose entries contradict
+the leader's log stops, and must be wiped too.
 
-A recovery that no entry has followed does not count for the old id. So an operator can correct a
-list that only some survivors have accepted, and all of them still compute the same id.
+A recovery counts for the old id only once an entry has been applied after it. So an operator can
+repeat a recovery that could commit nothing, and all survivors still compute the same id.
 
 Source: consensus.md, R-59, R-60.
 """
@@ -63,8 +64,8 @@ _APPLY_BYTES = 8 << 20
 _INFO = """\
 Use this directory to recover a cluster that has lost its quorum for good.
 
-1. Stop all servers. Servers that are not in the list of step 2 must never be started again with
-   the data they have: empty their data directories first.
+1. Stop all servers. Servers that are not in the list of step 2 cannot return with the data they
+   have. Move their data directories away, which discards the writes that only they have.
 2. Write a file peers.json that lists the servers to continue with, the same on each of them:
 
    [
@@ -204,6 +205,7 @@ def _recover(
     if (pending := log.pending_install) is not None:
         machine.restore(FileSnapshots(snapshots).verified_chunks(pending))
         log.finish_install(pending)
+    former_id = log.last_used_cluster_id(machine.applied_index)
     # Apply all entries on disk. Which ones are committed can no longer be found out.
     index = log.last_index()
     if log.configuration.era.number > log.era.number:
@@ -220,11 +222,11 @@ def _recover(
         term=term,
         configuration=Configuration(servers, index, Era(log.era.number)),
     )
-    cluster_id = new_cluster_id(servers, log.last_used_cluster_id())
+    cluster_id = new_cluster_id(servers, former_id)
     recovered = ServerIdentity(identity.server_id, cluster_id)
     left = LeftLog(log.era, identity.cluster_id, index)
     # Start a new term with no vote cast, which voids any election that was in progress.
-    log.recover(meta, HardState(last_term + TERM_GAP), recovered, order)
+    log.recover(meta, HardState(last_term + TERM_GAP), recovered, order, former_id)
     if left.era.name:
         log.note(EngineNotes(left_log=left))
     store.sync()

@@ -7,11 +7,12 @@ import json
 import os
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from registry.errors import ConfigError, DiskFull
 from registry.raft.invariants import InvariantViolated
@@ -30,6 +31,7 @@ from registry.raft.messages import (
 from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.settings import RaftSettings
+from registry.raft.shell.snapshots import FileSnapshots, write_snapshot
 from registry.server.cluster.recovery import (
     INFO_FILE,
     PEERS_FILE,
@@ -413,6 +415,43 @@ async def test_a_recovery_that_no_entry_has_followed_does_not_count(
     assert a == b != c
     async with servers.running():
         await (await servers.leader("a", "b")).barrier()
+
+
+@pytest.mark.parametrize("progress", ["nothing", "begun", "installed"])
+async def test_a_recovery_that_could_commit_nothing_does_not_count(
+    lost: dict[str, Disk], progress: str
+) -> None:
+    """a wins and appends an entry. b's disk is full before that entry, or before a's snapshot."""
+    data = encode_command(command(b"k", b"only on a").stamped(2))
+    log = DiskLog(lost["a"].store)
+    log.save(None, [Entry(log.last_index() + 1, log.hard_state.term, EntryKind.COMMAND, data)])
+    for name in "ab":
+        lost[name].request("a", "b")
+        assert lost[name].recover()
+    of_a, of_b = (DiskLog(lost[name].store) for name in "ab")
+    vote = HardState(of_a.hard_state.term + 1, "a")
+    of_a.save(vote, [Entry(of_a.last_index() + 1, vote.term, EntryKind.NOOP)])
+    of_b.save(vote, [])
+    if progress != "nothing":
+        machine = StateMachine(lost["a"].store, report=log_failure)
+        base = of_a.snapshot_meta()
+        assert base is not None
+        snapshots = FileSnapshots(lost["b"].raft / "snapshots")
+        with closing(machine.snapshot()) as state:
+            meta = write_snapshot(snapshots, replace(base, id="of-a"), machine.dump(state))
+        of_b.begin_install(meta)
+    if progress == "installed":
+        StateMachine(lost["b"].store, report=log_failure).restore(snapshots.verified_chunks(meta))
+        of_b.finish_install(meta)
+    for name in "ab":
+        lost[name].request("b", "a")
+        assert lost[name].recover()
+    servers = Servers(lost)
+    a, b, c = (driver.cluster_id for driver in servers.drivers.values())
+    assert a == b != c
+    async with servers.running():
+        await (await servers.leader("a", "b")).barrier()
+        await until(lambda: lost["b"].value(b"k") == b"only on a")
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
