@@ -425,6 +425,10 @@ class DuplicateServer(StorageError):
     """The data directory was copied from a server that is still running."""
 
 
+class LeftOut(StorageError):
+    """A manual recovery has continued the cluster without this server and its data."""
+
+
 class Locked(StorageError):
     """Another process uses the data directory."""
 

@@ -201,6 +201,7 @@ class AgentNode:
         parts.sync.begin()
         role.pools_started()
         try:
+            await role.wait_until_admitted()
             async with asyncio.TaskGroup() as group:
                 # Start gossip and the other core tasks before the front ends. Once HTTP answers, a
                 # client may tell another agent to join this one, so gossip must be running.

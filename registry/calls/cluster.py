@@ -92,6 +92,8 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     #: The log engine that this server would use for a new cluster. "" means Raft, None means not
     #: known yet.
     engine: str | None = ""
+    #: Whether the server may still find that a recovery has left it out. Older versions never do.
+    is_starting: Annotated[bool, Since(6)] = False
 
 
 class ServerFacts(msgspec.Struct, frozen=True, array_like=True):

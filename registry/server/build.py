@@ -52,6 +52,7 @@ from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
 from registry.server.cluster.first_engine import find_first_engine
+from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.liveness import Liveness
 from registry.server.cluster.peer_verifier import PeerVerifier
 from registry.server.cluster.readiness import ReadinessProbe
@@ -232,6 +233,7 @@ def build_server(
     core.driver.role_changes.subscribe(of_plugins.role_changed)
     core.driver.role_changes.subscribe(core.role_changed)
     core.driver.role_changes.subscribe(core.clock.role_changed)
+    core.driver.role_changes.subscribe(cluster.left_out.role_changed)
     core.driver.engine_health.refusals.subscribe(core.refusal_changed)
 
     def use_plugins(plugins: ServerPlugins) -> None:
@@ -268,6 +270,7 @@ def build_server(
         read_router=read_router,
         call_router=call_router,
         bootstrap=cluster.bootstrap,
+        left_out=cluster.left_out,
         departure=core.departure,
         autopilot=cluster.autopilot,
         reconciler=cluster.reconciler,
@@ -278,7 +281,6 @@ def build_server(
         apply_rate_limit=core.apply_rate_limit,
         use_plugins=use_plugins,
         tasks=(
-            core.network.run,
             core.driver.run,
             cluster.bootstrap.run,
             cluster.rejoin.run,
@@ -580,6 +582,15 @@ class _Cluster:
             ask=lambda address: core.peers.ask_at(address, PeersCall(confirmed=True)),
             remove=core.departure.remove_former_entry,
         )
+        self.left_out = LeftOutCheck(
+            node_name=facts.node_name,
+            address=network.hello.address,
+            directory=settings.snapshot_directory and settings.snapshot_directory.parent,
+            wait_for_keys=network.rpc.security.wait_for_keys,
+            consensus=driver,
+            servers=members.servers,
+            ask=lambda address: core.peers.probe(address, PeersCall()),
+        )
         self.bootstrap = Bootstrap(
             expect=1 if settings.bootstrap else settings.bootstrap_expect,
             has_tried_joins=core.host.has_tried_joins,
@@ -601,6 +612,7 @@ class _Cluster:
         members.changes.subscribe(self.reconciler.member_changed)
         members.server_changes.subscribe(lambda _: self.bootstrap.members_changed())
         members.server_changes.subscribe(lambda _: self.rejoin.members_changed())
+        members.server_changes.subscribe(lambda _: self.left_out.members_changed())
 
 
 def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandlers:
@@ -614,6 +626,7 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         members=members,
         peers=peers,
         bootstrap=cluster.bootstrap,
+        left_out=cluster.left_out,
         autopilot=cluster.autopilot,
         readiness=ReadinessProbe(
             driver, peers, state.read_barrier, cluster.autopilot.has_just_returned

@@ -48,6 +48,7 @@ from registry.raft.messages import VotingRole
 from registry.runtime.single_flight import SingleFlight
 from registry.server.cluster.autopilot import Autopilot, min_quorum
 from registry.server.cluster.bootstrap import ANSWER_TIMEOUT_S, Bootstrap, peers_answer
+from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.readiness import ReadinessProbe, public_problem
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
@@ -69,6 +70,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
     members: Members
     peers: Peers
     bootstrap: Bootstrap
+    left_out: LeftOutCheck
     autopilot: Autopilot
     readiness: ReadinessProbe
     #: Makes the leader compare all members with the Raft configuration.
@@ -203,6 +205,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
             position=driver.commit_position if leads else driver.durable_position,
             leads=leads,
             engine=self.bootstrap.engine,
+            is_starting=self.left_out.is_starting,
         )
 
     async def _confirm_leadership(self) -> bool:

@@ -17,6 +17,7 @@ from registry.server.cluster.agent_syncs import AgentSyncs
 from registry.server.cluster.autopilot import Autopilot
 from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
+from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.unfinished_upgrade import refuse_unfinished_upgrade
 from registry.server.consensus import ClusterConsensus, log_status
@@ -65,6 +66,7 @@ class Server:
     read_router: ReadRouter
     call_router: CallRouter
     bootstrap: Bootstrap
+    left_out: LeftOutCheck
     departure: Departure
     autopilot: Autopilot
     reconciler: Reconciler
@@ -76,8 +78,8 @@ class Server:
     apply_rate_limit: Callable[[object, str], None]
     #: Replaces the plugins' contributions, after a reload.
     use_plugins: Callable[[ServerPlugins], None]
-    #: The tasks that run as long as the server does. An error ends the server, so all but the
-    #: network and consensus are supervised.
+    #: The tasks that run as long as the server takes part in its cluster. An error ends the
+    #: server, so all but consensus are supervised.
     tasks: Sequence[Callable[[], Coroutine[Any, Any, object]]]
 
     def __post_init__(self) -> None:
@@ -89,6 +91,9 @@ class Server:
     async def run(self) -> None:
         """Serve until cancelled. Raises `StorageError` if the store fails; the process must end."""
         async with task_group() as group:
+            group.create_task(self.network.run())
+            group.create_task(self.left_out.run())
+            await self.left_out.may_run.wait()
             for task in self.tasks:
                 group.create_task(task())
             await refuse_unfinished_upgrade(self.machine, self.driver, self.peers, self.read)

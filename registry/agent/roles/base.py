@@ -62,6 +62,9 @@ class AgentRole:
         """Start using the members and the keys of the pools, which are running now."""
         self.security.keys_loaded.set()
 
+    async def wait_until_admitted(self) -> None:
+        """Return once this agent may gossip and serve. Call it after `pools_started`."""
+
     async def look_for_cluster(self, plan: JoinPlan) -> None:
         """Try the join addresses, if this server would otherwise start a cluster of its own."""
 

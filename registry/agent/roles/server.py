@@ -60,6 +60,7 @@ from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
+from registry.server.cluster.left_out import validate_not_left_out
 from registry.server.cluster.recovery import recover_from_file
 from registry.server.cluster.unfinished_upgrade import validate_single_server
 from registry.server.consensus import log_status
@@ -235,6 +236,9 @@ class ServerRole(AgentRole):
         for member in self.pools.members():
             self.server.member_changed(member)
 
+    async def wait_until_admitted(self) -> None:
+        await self.server.left_out.may_run.wait()
+
     async def look_for_cluster(self, plan: JoinPlan) -> None:
         if self._config.bootstrap and self.server.driver.is_blank:
             await try_all_addresses(self.pools, plan, self.pools.lan.settings.bind[1])
@@ -341,6 +345,8 @@ def _open_state(
     if data_dir is None:
         return machine, False
     is_recovered = recover_from_file(data_dir / "raft", store, machine, node_id)
+    if identity := stored_identity(store):
+        validate_not_left_out(data_dir / "raft", identity.cluster_id)
     _keep_consul_out(Path(config.data_dir))
     return machine, is_recovered
 

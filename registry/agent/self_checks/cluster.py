@@ -1,23 +1,27 @@
-"""The self-check `cluster`: servers of one datacenter that have not become one cluster."""
+"""The self-checks `cluster` and `leaders`: servers of one datacenter that are not one cluster."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import MutableMapping
+from collections.abc import Mapping, MutableMapping
 from itertools import compress
 
 from registry.agent.caller import Caller
 from registry.agent.gossip.pools import Pools
-from registry.calls.cluster import PeersCall
+from registry.calls.cluster import PeersAnswer, PeersCall
 from registry.errors import RegistryError
 from registry.rpc.pool import is_from_other_cluster
+from registry.server.cluster.sides import how_to_keep, is_of_other_side, sides_of
 from registry.server.peers.members import server_of
 from registry.server.server import Server
 from registry.values.findings import Finding
-from registry.values.members import Member
+from registry.values.members import Member, MemberStatus
 
 #: Time limit for reaching a server of another cluster. It is below the limit of the whole check.
 ANSWER_S = 1.0
+
+#: Time limit for a server's answer about its side. A leader may take a second to confirm its role.
+SIDE_ANSWER_S = 1.5
 
 
 async def separate_servers(server: Server, pools: Pools, caller: Caller) -> list[Finding]:
@@ -69,3 +73,42 @@ async def _refuses_us(server: Server, member: Member) -> bool:
         except (RegistryError, TimeoutError) as error:
             return is_from_other_cluster(error)
     return False
+
+
+async def two_sides(server: Server, caller: Caller) -> list[Finding]:
+    """Report the running servers that a recovery has separated from this server's cluster."""
+    driver = server.driver
+    if driver.is_blank or (driver.leader_id and not driver.is_leader):
+        return []  # a follower leaves this to its leader
+    if not (answers := await answers_of_two_sides(server)):
+        return []
+    sides = sides_of(driver.cluster_id, answers, driver.name_of)
+    leaders = sorted(each.node for each in answers.values() if each.leads)
+    found = "The servers run as two clusters with separate data"
+    if len(leaders) > 1:
+        found = f"There are two leaders, {' and '.join(leaders)}, and both accept writes"
+    finding = Finding(
+        severity="critical" if len(leaders) > 1 else "warning",
+        text=f"{found}. The sides are ({sides.own}) and ({sides.other}).",
+        remedy="Run `registry snapshot save -stale` on both sides, and choose one. "
+        f"{how_to_keep(sides.own, sides.other)} {how_to_keep(sides.other, sides.own)}",
+        is_public=True,
+    )
+    return [finding]
+
+
+async def answers_of_two_sides(server: Server) -> Mapping[str, PeersAnswer]:
+    """Ask all servers for their cluster. Returns the answers by address, or none if they agree."""
+    driver = server.driver
+    ids = {each.id for each in driver.configuration.servers}
+    ids |= {each.id for each in server.members.servers() if each.status is MemberStatus.ALIVE}
+    asked = await server.peers.ask_each(
+        sorted(ids), PeersCall(confirmed=True), limit_s=SIDE_ANSWER_S, here=server.ask
+    )
+    answers = {
+        server.peers.address_of(server_id): answer
+        for server_id, answer in asked.items()
+        if isinstance(answer, PeersAnswer)
+    }
+    is_split = any(is_of_other_side(each, driver.cluster_id) for each in answers.values())
+    return answers if is_split else {}

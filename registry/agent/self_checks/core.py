@@ -13,7 +13,7 @@ from registry.agent.caller import Caller
 from registry.agent.gossip.pools import Pools
 from registry.agent.process.startup import error_places
 from registry.agent.self_checks.asking import log_engine
-from registry.agent.self_checks.cluster import separate_servers
+from registry.agent.self_checks.cluster import answers_of_two_sides, separate_servers, two_sides
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
@@ -60,6 +60,7 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
         agent_check(name="files", run=partial(faulty_files, server), where="leader"),
         agent_check(name="freeze", run=partial(frozen, server)),
         agent_check(name="keys", run=partial(several_keys, server)),
+        agent_check(name="leaders", run=partial(two_sides, server)),
         agent_check(name=LOG_ENGINE, run=log_engine),
         agent_check(name="plugin-versions", run=plugin_versions),
         agent_check(name=RESTART, run=restart),
@@ -305,6 +306,9 @@ async def agents(server: Server, caller: Caller) -> list[Finding]:
     names = server.members.server_names()
     followers = server.driver.followers()
     waiting = {names.get(peer) for peer, view in followers.items() if view.waits_for_state}
+    silent = set(server.syncs.silent_agents()) - waiting
+    if silent and await answers_of_two_sides(server):
+        return refusing  # they may report to the other side, which the check `leaders` names
     return refusing + [
         Finding(
             severity="warning",
@@ -315,5 +319,5 @@ async def agents(server: Server, caller: Caller) -> list[Finding]:
             node=name,
             is_public=True,
         )
-        for name in sorted(set(server.syncs.silent_agents()) - waiting)
+        for name in sorted(silent)
     ]

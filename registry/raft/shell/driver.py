@@ -393,8 +393,8 @@ class RaftDriver:
         # A new server may hear from the leader before it has adopted the cluster's id.
         if not self._log.is_empty and self._foreign_peer_lines.allows(message.sender):
             logger.warning(
-                'ignoring a server with another cluster id; see "Lost quorum" in operations.md: '
-                "peer=%s peer_cluster=%s cluster=%s",
+                "ignoring a server with another cluster id; `registry status` names both sides, "
+                "and says how to keep either: peer=%s peer_cluster=%s cluster=%s",
                 self.name_of(message.sender),
                 message.cluster_id,
                 self.cluster_id,

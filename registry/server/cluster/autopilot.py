@@ -127,10 +127,7 @@ def health_error(inputs: AutopilotInput, server_id: str) -> str | None:
     if follower is not None and follower.waits_for_state:
         return "it waits for a copy of the state; `registry status` shows how far that is"
     if follower is None or not follower.match:
-        return (
-            "it has accepted no entry of this leader; see its log, and empty its data directory if "
-            "a recovery has left it out"
-        )
+        return "it has accepted no entry of this leader; see its log"
     if follower.silence_ms * MILLISECOND > settings.last_contact_threshold_ns:
         return _SILENT
     trailing = inputs.last_index - follower.match

@@ -138,8 +138,8 @@ def decide(
     clusters = sorted({answer.cluster_id for answer in answers.values() if answer.peers})
     if len(clusters) > 1:
         return Conflict(
-            "the servers that were found belong to different clusters; empty the data directories "
-            "of those that a recovery left out"
+            "the servers that were found belong to different clusters; `registry status` on one "
+            "of them names both sides, and says how to keep either"
         )
     if clusters:
         return Join(clusters[0])

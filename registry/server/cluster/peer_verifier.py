@@ -3,8 +3,8 @@
 Any program that reaches the gossip port can claim that a server has joined, moved or left. A wrong
 change can cost the cluster its quorum, so the leader checks the claim itself:
 
-- A joining server must answer at its address, with its id. On a log engine it must not belong to
-  another cluster, as a server does that was replaced in a takeover.
+- A joining server must answer at its address, with its id. It must not belong to another cluster,
+  as a server does that was left out of a recovery, or replaced in a takeover.
 - A moved server must be reachable by Raft at its new address. `registry.server.peers.addresses`
   keeps the old address while the server answers there.
 - A server that is to be removed must no longer answer. A server that leaves gracefully still
@@ -28,6 +28,7 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import task_group
+from registry.server.cluster.sides import is_of_other_side
 from registry.server.consensus import ClusterConsensus
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.bounded_dict import BoundedDict
@@ -129,20 +130,14 @@ class PeerVerifier:
 
     async def _may_join(self, address: str) -> bool:
         """Whether the server can join. A member of another cluster would ignore this leader."""
-        if not self.consensus.configuration.era.name:
-            return True
         try:
             async with asyncio.timeout(ANSWER_S):
                 answer = await self.ask(address)
         except (RegistryError, TimeoutError):
             return True  # its identity was just verified, so do not delay its join
-        is_foreign = bool(answer.peers) and answer.cluster_id != self.consensus.cluster_id
-        if is_foreign:
-            logger.warning(
-                "a server is kept out, because it was replaced or belongs to another cluster; stop "
-                "it, or empty its data directory: server=%s",
-                answer.node,
-            )
+        if is_foreign := is_of_other_side(answer, self.consensus.cluster_id):
+            reason = f"{answer.node} has the data of another cluster; see `registry status`"
+            self._log_refusal(address, reason)
         return not is_foreign
 
     async def _identity_error(self, server_id: str, address: str) -> str | None:

@@ -23,7 +23,7 @@ from registry.agent.views.view import Views
 from registry.config.finalize import HostFacts
 from registry.config.flags import AgentFlags
 from registry.config.loading import load_flags
-from registry.errors import RegistryError, StorageError
+from registry.errors import LeftOut, RegistryError, StorageError
 from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
 from registry.plugins.record import BUILTIN
@@ -102,6 +102,9 @@ class Agent(Host):
         #: If the agent ends with an error that has one of these texts, an operator calls that
         #: function and starts the agent again.
         self.remedies: dict[str, Callable[[], object]] = {}
+        #: The errors of the starts that found that a recovery had left this server out. It is None
+        #: unless a test recovers servers, so that such an error fails any other run.
+        self.refusals: list[str] | None = None
         #: Its address when it last got an older disk.
         self.older_disk_ip = ""
 
@@ -174,6 +177,11 @@ class Agent(Host):
     async def _supervise(self) -> None:
         try:
             await self._run()
+        except LeftOut as error:
+            if self.refusals is None:
+                raise
+            self.refusals.append(str(error))
+            self.process.kill()
         except RegistryError as error:
             if (text := next((each for each in self.remedies if each in str(error)), None)) is None:
                 raise

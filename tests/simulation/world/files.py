@@ -178,7 +178,10 @@ class FileSystem:
     def stat(self, path: object, **_: Any) -> SimpleNamespace:
         inode = self._find(path)
         return SimpleNamespace(
-            st_mode=inode.kind | 0o700, st_size=len(inode.content), st_birthtime=inode.born_s
+            st_mode=inode.kind | 0o700,
+            st_size=len(inode.content),
+            st_birthtime=inode.born_s,
+            st_mtime_ns=int(inode.born_s * 1e9),  # later writes do not change it
         )
 
     def mkdir(self, path: object, mode: int = 0) -> None:

@@ -54,6 +54,9 @@ def _simulation(scale: float) -> Iterator[str]:
     yield f"simulation {_new_seeds(10_000 * scale)} --counts"
     if count := round(100 * scale):
         yield f"simulation {_new_seeds(count)} --seconds 1200"
+    for servers in (3, 5):
+        script = "--script tests/simulation/test_left_out.py::return_at_any_time --engine raft"
+        yield f"simulation {script} --servers {servers} {_new_seeds(200 * scale)} --counts"
 
 
 def _engine_simulation(scale: float) -> Iterator[str]:

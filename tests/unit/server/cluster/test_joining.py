@@ -336,7 +336,7 @@ async def test_a_wiped_server_cannot_help_a_server_that_lacks_the_latest_writes(
 
 
 async def test_a_server_with_its_own_cluster_does_not_harm_another(
-    cluster: Cluster,
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It was started with expect=1, lost its disk, and creates a cluster again."""
     leader = await cluster.leader()
@@ -348,15 +348,17 @@ async def test_a_server_with_its_own_cluster_does_not_harm_another(
     running = cluster.tasks[lost.name] = cluster.group.create_task(alone.server.run())
     attach(alone.server, FakePool(alone.member))
     await until(lambda: alone.driver.is_leader)
-    # Now the servers find each other, and both leaders want to add the other servers.
+    # Now the servers find each other, and each leader keeps the other side out.
     attach(alone.server, cluster.pool)
     cluster.pool.listeners.append(alone.server)
     cluster.pool.tell(alone.member)
-    await until(lambda: alone.id in leader.roles() and leader.id in alone.roles())
+    refusals = [f"because {each.name} has the data of another" for each in (alone, leader)]
+    await until(lambda: all(each in caplog.text for each in refusals))
     for number in range(20):
         await leader.server.write(KvSet(key=b"k", value=b"%d" % number))
         await asyncio.sleep(0.05)
     assert (leader.driver.is_leader, leader.driver.term) == (True, term)
+    assert alone.id not in leader.roles() and leader.id not in alone.roles()
     assert not running.done()
 
 

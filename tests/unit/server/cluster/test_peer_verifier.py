@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from registry.calls.cluster import PeersAnswer
 from registry.raft.membership import AddLearner, ChangeAddress, Remove
 from registry.raft.messages import Configuration, Peer, VotingRole
 from registry.raft.shell.reports import FollowerView
@@ -27,15 +28,15 @@ SILENT = "127.0.0.1:1"
 class Consensus:
     configuration: Configuration = field(default_factory=Configuration)
     seen: dict[str, FollowerView] = field(default_factory=dict)
+    cluster_id: str = "ours"
 
     def followers(self) -> dict[str, FollowerView]:
         return self.seen
 
 
 def make(consensus: Consensus | None = None, connected_address: str = "") -> PeerVerifier:
-    return PeerVerifier(
-        LEADER, consensus or Consensus(), lambda server_id: connected_address, AsyncMock()
-    )
+    ask = AsyncMock(return_value=PeersAnswer("id-b", "", is_blank=True, peers=(), candidates=()))
+    return PeerVerifier(LEADER, consensus or Consensus(), lambda server_id: connected_address, ask)
 
 
 @asynccontextmanager
