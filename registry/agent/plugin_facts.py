@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -26,8 +27,8 @@ def agent_facts(
     send_call: SendCall,
     http: HttpRelay,
 ) -> AgentFacts:
-    safe = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()))
-    safe = replace(safe, **{key: (*map(redact_join, getattr(config, key)),) for key in JOIN_KEYS})
+    joins: dict[str, Any] = {key: (*map(redact_join, getattr(config, key)),) for key in JOIN_KEYS}
+    safe = replace(config, encrypt="", acl=replace(config.acl, tokens=Tokens()), **joins)
     return AgentFacts(
         node_name=config.node_name,
         node_id=node_id,

@@ -18,7 +18,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar, cast
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -118,7 +118,7 @@ async def read(
     if (source is None and not _may_coalesce(query, options)) or type(result.value) is Refused:
         return result
     # The caller may be a plugin, which must not get the view's own lists and dictionaries.
-    return replace(result, value=await _copy(type(query), result.value))
+    return replace(result, value=cast("T", await _copy(type(query), result.value)))
 
 
 async def _copy(kind: type[Query], value: object) -> object:

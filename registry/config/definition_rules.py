@@ -11,6 +11,7 @@ import ipaddress
 import re
 from collections.abc import Iterator, Mapping
 from itertools import islice
+from typing import Any
 
 import msgspec
 
@@ -210,7 +211,8 @@ def with_minimums(
         ("deregister_critical_service_after", config.check_deregister_interval_min_ns),
     ):
         if 0 < (given := getattr(check, f"{key}_ns")) < least:
-            check = msgspec.structs.replace(check, **{f"{key}_ns": least})
+            raised: dict[str, Any] = {f"{key}_ns": least}
+            check = msgspec.structs.replace(check, **raised)
             before = format_duration(given)
             after = format_duration(least)
             warnings.append(f"{name}: {key} {before} is raised to the minimum of {after}")

@@ -98,7 +98,8 @@ def _with_room_for_values(
     sizes = {"kv_max_value_size": room.value_bytes, "txn_max_req_len": room.txn_bytes}
     for name, most in sizes.items():
         if getattr(config.limits, name) > most:
-            config = replace(config, limits=replace(config.limits, **{name: most}))
+            lowered: dict[str, Any] = {name: most}
+            config = replace(config, limits=replace(config.limits, **lowered))
             if given.get(name, 0) > most:
                 reason = f"one entry of the log holds no more on {config.log_engine}"
                 warnings.append(f"limits.{name} is lowered to {most} bytes: {reason}")

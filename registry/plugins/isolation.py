@@ -134,12 +134,10 @@ def isolate_log_engine(engine: LogEngine, record: PluginRecord, hook: str) -> Lo
     The opened log is not wrapped, because it is trusted like the core.
     """
     wrong_settings = (ValueError, OSError, RegistryError)
-    return replace(
-        engine,
-        open=partial(
-            record.invoker.call, hook, engine.open, limit_s=None, allowed_errors=wrong_settings
-        ),
+    open_log = partial(
+        record.invoker.call, hook, engine.open, limit_s=None, allowed_errors=wrong_settings
     )
+    return replace(engine, open=cast("Any", open_log))
 
 
 class IsolatedCheckType(CheckType[Any], frozen=True, kw_only=True):
@@ -319,7 +317,7 @@ def isolate_sink(sink: ChangeSink, record: PluginRecord, hook: str) -> ChangeSin
             allowed_errors=(CursorLost,),
         )
 
-    return replace(sink, deliver=deliver)
+    return replace(sink, deliver=cast("Any", deliver))
 
 
 class IsolatedValidator(KvValidator, frozen=True, kw_only=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -40,4 +41,4 @@ def isolate_judge(given: RolloutJudge, record: PluginRecord, hook: str) -> Rollo
         reason = "".join(it if it.isprintable() else " " for it in verdict.reason[:REASON_MAX])
         return StepVerdict(verdict.result, reason)
 
-    return replace(given, judge=judge)
+    return replace(given, judge=cast("Any", judge))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -36,4 +36,4 @@ def isolate_leader_task(task: LeaderTask, record: PluginRecord, hook: str) -> Le
                 work = partial(task.run, context, term)
                 await wait_or_cancel(context.tasks.supervise(work, name=task.name))
 
-    return replace(task, name=f"{record.name}/{task.name}", run=run)
+    return replace(task, name=f"{record.name}/{task.name}", run=cast("Any", run))

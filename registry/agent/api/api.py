@@ -100,7 +100,7 @@ class AgentApi:
                 raise Rejected(f"unknown consistency {consistency!r}")
             is_cached = consistency == "cached"
             options = replace(
-                options, mode="stale" if is_cached else consistency, max_stale_ms=None
+                options, mode="stale" if consistency == "cached" else consistency, max_stale_ms=None
             )
         if max_age_s is not None:
             if not 0 < max_age_s < 1e9:

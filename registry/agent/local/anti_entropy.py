@@ -810,7 +810,9 @@ def catalog_check(check: LocalCheck, node: str) -> Check:
 
 def _plain_service(service: Service) -> Service:
     """Normalize a service for comparison: drop empty values and what the catalog adds."""
-    empty = {name: None for name in _OPTIONAL_FIELDS if getattr(service, name) in ((), {})}
+    empty: dict[str, Any] = {
+        name: None for name in _OPTIONAL_FIELDS if getattr(service, name) in ((), {})
+    }
     return replace(service, node="", create_index=0, modify_index=0, **empty)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -218,5 +218,6 @@ class Views:
         )
         result = await self.backend.read(query, options, token)
         if isinstance(result.value, Pages):
-            return replace(result, value=await in_background(result.value.read_all))
+            rows = await in_background(result.value.read_all)
+            return replace(result, value=cast("T", rows))
         return result

@@ -184,7 +184,8 @@ class _Holders:
             if (given := getattr(holder, field)) and self._exporter.is_before(*_BIND_TYPES[kind]):
                 self._exporter.warn(f"their {field.replace('_', ' ')} become ordinary policies")
                 texts = rendered_policies(AclRole(**{field: given}))
-                holder = self._linked(replace(holder, **{field: ()}), texts)
+                emptied: dict[str, Any] = {field: ()}
+                holder = self._linked(replace(holder, **emptied), texts)
         return holder
 
     def _linked(self, holder: _Holder, texts: list[RenderedPolicy]) -> _Holder:

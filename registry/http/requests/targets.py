@@ -87,9 +87,10 @@ def resolve(request: ApiRequest, forms: tuple[Operation, ...]) -> ApiRequest:
     if is_plain and not agent.config.discovery_max_stale_ns:
         if _MODE_NAMES.isdisjoint(names):
             return request
-        modes = [flag.name for flag in (STALE, CONSISTENT) if flag.of(request)]
-        if len(modes) == 1 and CONSISTENT in _declared(forms, request.argument):
-            return replace(request, options=replace(request.options, mode=modes[0]))
+        is_stale = STALE.of(request)
+        if is_stale != CONSISTENT.of(request) and CONSISTENT in _declared(forms, request.argument):
+            options = replace(request.options, mode="stale" if is_stale else "consistent")
+            return replace(request, options=options)
     if forms and forms[0].is_namespaced:
         _validate_no_namespace(request)
     declared = _declared(forms, request.argument)

@@ -12,7 +12,7 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -266,7 +266,7 @@ class SerfTranscript:
         return [*heard, *lines]
 
     def _configure(self, words: list[str]) -> list[str]:
-        changes = {name: int(value) for name, value in _pairs(words)}
+        changes: dict[str, Any] = {name: int(value) for name, value in _pairs(words)}
         persists_keyring = bool(changes.pop("persists_keyring", 0))
         config = msgspec.structs.replace(SerfConfig(), **changes)
         self._pool = SerfPool(config)

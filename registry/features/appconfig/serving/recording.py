@@ -29,6 +29,7 @@ from registry.features.appconfig.store.reports import (
     REPORTS,
     MissedVariables,
     Report,
+    ReportState,
     bucket_of,
     reporter_at,
     reports_topic,
@@ -89,6 +90,7 @@ class Notice(msgspec.Struct, frozen=True, gc=False, array_like=True):
             profiles = old.profiles
         if not digest and is_same_release and profiles == old.profiles:
             digest = old.digest
+        state: ReportState
         if not self.is_fetch:
             state = REJECTED if self.error else FETCHED if is_unapplied else APPLIED
         else:
