@@ -15,6 +15,7 @@ from pathlib import Path
 from types import TracebackType
 
 from registry.client import AgentUnreachable, ApiError, Client, Settings
+from registry.testing import agent_logs
 from registry.testing.last_seen import LastSeen
 from registry.testing.ports import free_ports
 
@@ -133,6 +134,7 @@ class AgentProcess:
                 cwd=self.root,
                 env=_environment(),
             )
+        agent_logs.note_start(self.name, self.log_path, self.process, self._log_start)
         if wait:
             wait_until(
                 self.is_ready,

@@ -9,17 +9,22 @@ import this module even if they do not use it.
 
 The fixtures work in synchronous and in async tests, and stop everything they started when the test
 ends. For a storage engine, subclass `registry.testing.storage.StoreContract`.
+
+The report of a failed test shows what each agent logged during that test, even if the agent
+belongs to a fixture with a wider scope.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
+
+from registry.testing import agent_logs
 
 if TYPE_CHECKING:
     from registry.testing.agent_cluster import AgentCluster
@@ -57,6 +62,19 @@ class StartCluster(Protocol):
         config: Mapping[str, object] | None = None,
         plugin_dirs: Sequence[Path] = (),
     ) -> AgentCluster: ...
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    agent_logs.begin_test()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed:
+        report.sections.extend(agent_logs.report_sections())
+    return report
 
 
 @pytest.fixture
