@@ -204,28 +204,28 @@ class Removal(msgspec.Struct, frozen=True):
 def next_removal(inputs: AutopilotInput) -> Removal | None:
     """The next dead server to remove (R-63), or None if there is none or removing it is a risk.
 
-    Learners that failed in gossip are removed at once. A failed voter, or a server that gossip does
-    not list, is removed only if enough voters remain and the dead are a minority: a leader that is
-    cut off from most servers must not take them for dead.
+    A dead voter is removed only if enough voters remain and the dead voters are a minority: a
+    leader that is cut off from most servers must not take them for dead. A dead learner can always
+    be removed, because no quorum includes it.
 
     If `cleanup_dead_servers` is off, servers that lost their disk are still removed: they have come
     back under new ids, so the old ids can never return.
     """
     dead = [found for server in inputs.configuration.servers if (found := _dead(inputs, server))]
-    unwanted = dead
-    if not inputs.settings.cleanup_dead_servers:
-        unwanted = [removal for removal in dead if _is_replaced(inputs, removal)]
-    for removal in unwanted:
-        if removal.member_name and removal.server.role is VotingRole.LEARNER:
-            return removal
     voters = len(voter_ids(inputs.configuration))
-    if voters <= min_quorum(inputs.settings.min_quorum, inputs.configuration, inputs.members):
-        unwanted = [each for each in unwanted if each.server.role is VotingRole.LEARNER]
-    if len(dead) > (voters - 1) // 2:
-        logger.debug("too many dead servers to remove: dead=%d voters=%d", len(dead), voters)
-        return None
-    # A server that gossip lists as failed is the most likely one to return, so it goes last.
-    return min(unwanted, key=lambda removal: bool(removal.member_name), default=None)
+    dead_voters = sum(map(_is_voter, dead))
+    least = min_quorum(inputs.settings.min_quorum, inputs.configuration, inputs.members)
+    if voters <= least or dead_voters > (voters - 1) // 2:
+        dead = [each for each in dead if not _is_voter(each)]
+    if not inputs.settings.cleanup_dead_servers:
+        dead = [each for each in dead if _is_replaced(inputs, each)]
+    # Voters go first, because a dead voter lowers the failure tolerance. A server that gossip lists
+    # as failed is the most likely one to return, so it goes last.
+    return min(dead, key=lambda each: (not _is_voter(each), bool(each.member_name)), default=None)
+
+
+def _is_voter(removal: Removal) -> bool:
+    return removal.server.role is VotingRole.VOTER
 
 
 def _is_replaced(inputs: AutopilotInput, removal: Removal) -> bool:

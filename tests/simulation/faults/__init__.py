@@ -65,5 +65,6 @@ FAULTS: dict[Fault, int] = {
     operators.transfer: 2,
     disks.failing_disk: 2,
     disks.wiped_disk: 2,
+    disks.wiped_again: 1,
     disks.older_disk: 2,
 }

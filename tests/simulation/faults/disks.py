@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from registry.errors import DamagedStore, DiskFull, StorageError
-from registry.raft.membership import voter_ids
+from registry.raft.membership import find_server, voter_ids
 from registry.runtime.tasks import is_set_within
 from simulation.checks.recovery import Recovery
 from simulation.cluster.agent import DATA_DIR, Agent
@@ -17,6 +17,9 @@ from simulation.cluster.store import StoreDisk
 from simulation.faults.links import CUT
 from simulation.faults.members import name_the_others
 from simulation.world.files import FileSystem
+
+#: A new server gets its vote only after `server_stabilization_time`, which is 10 s.
+_WITHOUT_VOTE_S = 8
 
 
 async def failing_disk(cluster: Cluster) -> None:
@@ -50,6 +53,26 @@ async def wiped_disk(cluster: Cluster) -> None:
             if cluster.rng.random() < 0.5:
                 server.files = FileSystem(server.wall)
             cluster.note("disk wiped", server.name)
+
+
+async def wiped_again(cluster: Cluster) -> None:
+    """A server starts with an empty directory, and again so before it has its vote."""
+    if not (server := _dispensable_server(cluster)):
+        return
+    async with _losing_disk(cluster, server):
+        for _ in range(cluster.rng.randint(1, 3)):
+            wipe(server)
+            name_the_others(cluster, server)
+            server.start()
+            process = server.process
+            await asyncio.sleep(cluster.rng.uniform(0, _WITHOUT_VOTE_S))
+            if not process.is_alive:  # another fault starts it, and it may then get its vote
+                await _cut_power(cluster, server)
+                return
+            if _is_listed(cluster, server):
+                cluster.note("learner wiped", server.name)
+            server.crash(loses_power=True)
+        wipe(server)
 
 
 async def older_disk(cluster: Cluster) -> None:
@@ -171,6 +194,13 @@ def _is_whole(cluster: Cluster) -> bool:
     )
 
 
+def _is_listed(cluster: Cluster, server: Agent) -> bool:
+    leader = cluster.leader()
+    if leader is None or not server.has_consensus:
+        return False
+    return find_server(leader.driver.configuration, server.driver.server_id) is not None
+
+
 def _dispensable_server(cluster: Cluster) -> Agent | None:
     """A cluster survives the loss of one disk only while it has all its other voters."""
     if len(cluster.servers) < 3 or cluster.lacks_disk or cluster.removals or not _is_whole(cluster):
@@ -184,6 +214,14 @@ def _crash(server: Agent) -> list[Agent]:
         return []
     server.crash(loses_power=True)
     return [server]
+
+
+async def _cut_power(cluster: Cluster, server: Agent) -> None:
+    async def absence_error() -> str:
+        return "" if server.process.is_alive else f"another fault has stopped {server.name}"
+
+    await cluster.within(120, "recovery", absence_error)
+    server.crash(loses_power=True)
 
 
 @asynccontextmanager
@@ -200,12 +238,7 @@ async def _losing_disk(
         stopped += _crash(behind)
         await cluster.http(ahead, "PUT", "/v1/kv/before-the-loss")
         stopped += _crash(ahead)
-
-    async def absence_error() -> str:
-        return "" if server.process.is_alive else f"another fault has stopped {server.name}"
-
-    await cluster.within(120, "recovery", absence_error)
-    server.crash(loses_power=True)
+    await _cut_power(cluster, server)
     yield
     for each in (server, *stopped):
         await cluster.linger()

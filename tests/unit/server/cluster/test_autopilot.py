@@ -427,10 +427,37 @@ class TestPruning:
         await some.autopilot.act()
         assert some.pool.forced == ["x"]
 
-    def test_an_unknown_learner_counts_among_the_dead(self) -> None:
-        some = fake_cluster("ab", "x")
-        del some.pool.by_name["x"]
-        assert next_removal(some.autopilot.inputs()) is None
+    @pytest.mark.parametrize("voters", ["a", "ab", "abc"])
+    @pytest.mark.parametrize(("cleanup", "removed"), [(True, "xy"), (False, "")])
+    async def test_learners_that_gossip_does_not_list_are_removed_after_a_minute(
+        self, voters: str, cleanup: bool, removed: str
+    ) -> None:
+        some = fake_cluster(voters, "xy")
+        some.settings = settings(cleanup_dead_servers=cleanup)
+        del some.pool.by_name["x"], some.pool.by_name["y"]
+        await some.spend(autopilot.UNSEEN_MAX_S - 2)
+        await some.autopilot.act()
+        assert some.changes == []
+        for _ in range(2):
+            await some.spend(10)
+            await some.autopilot.act()
+        assert [each.id for each in some.changes] == [server_id(name) for name in removed]
+
+    @pytest.mark.parametrize("cleanup", [True, False])
+    async def test_a_dead_learner_does_not_delay_the_removal_of_a_lost_disk(
+        self, cleanup: bool
+    ) -> None:
+        some = fake_cluster("abc", "xy")
+        some.settings = settings(cleanup_dead_servers=cleanup)
+        some.member("x", FAILED)
+        del some.pool.by_name["c"]
+        some.pool.put(server_member("y", address="c"))
+        await some.spend(12)
+        await some.autopilot.act()
+        assert some.changes == [
+            Promote(id=server_id("y"), based_on=5),
+            Remove(id=server_id("c"), based_on=6),
+        ]
 
     def test_a_server_that_came_back_with_another_name_is_kept(self) -> None:
         some = fake_cluster("abcd")
