@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from registry.features.acl.state.tokens import ids_error
+from registry.features.acl.state.tokens import free_expired_ids, ids_error
 from registry.state.acl.setup import BOOTSTRAP_INDEX, MANAGEMENT_LINKS, bootstrap_index
 from registry.state.acl.tables import InternalAclCommand, TokenMaker, save_token, with_current_links
 from registry.state.base import Refused, Transaction
@@ -45,6 +45,7 @@ class BootstrapAcl(
             secret_id=self.secret,
         )
         token = self.completed(token)
+        free_expired_ids(tx, self.secret)
         if self.secret and (error := ids_error(tx, token)):
             return Refused(error)
         return save_token(tx, with_current_links(tx, token))

@@ -10,7 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.acl.rules import rules_error
 from registry.characters import is_printable
 from registry.features.acl.state.bootstrap import BOOTSTRAPPED
-from registry.features.acl.state.tokens import ordered_by_secret
+from registry.features.acl.state.tokens import free_expired_ids, ordered_by_secret
 from registry.features.acl.state.validation import size_refusal
 from registry.state.acl.setup import CONFIGURED, FORMERLY_CONFIGURED, MANAGEMENT_LINKS
 from registry.state.acl.tables import (
@@ -56,6 +56,7 @@ class SetLegacyToken(
     rules: str = ""
 
     def apply(self, tx: Transaction) -> str | Refused:
+        free_expired_ids(tx, self.secret)
         known = token_with_secret(tx, self.secret)
         if known is not None and not known.legacy_type:
             return Refused("Cannot use legacy endpoint to modify a non-legacy token")

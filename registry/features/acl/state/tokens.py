@@ -47,6 +47,7 @@ from registry.state.acl.tables import (
     with_current_links,
 )
 from registry.state.base import Listing, Refused, Transaction
+from registry.state.level import state_level
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, AclRole, Policy, Token
@@ -61,6 +62,9 @@ RESERVED_PREFIX: Final = ANONYMOUS_ACCESSOR[:-2]
 
 #: The most expired tokens that one command deletes, so that it takes only a few milliseconds.
 _PURGED_MAX: Final = 64
+
+#: From this feature level, a new token can take the ids of an expired token.
+_FREE_IDS_LEVEL: Final = 6
 
 
 class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_only=True):
@@ -80,6 +84,7 @@ class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_onl
 
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.completed(self.token)
+        free_expired_ids(tx, token.accessor_id, token.secret_id)
         if error := ids_error(tx, token) or self._expiry_error():
             return Refused(error)
         if token.auth_method:
@@ -110,6 +115,21 @@ class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_onl
 def _accessor_error(accessor: str) -> str | None:
     error = lookup_error("token", accessor)
     return error and f"Failed acl token lookup by accessor: {error}"
+
+
+def free_expired_ids(tx: Transaction, *ids: str) -> None:
+    """Delete the expired tokens that have one of these ids, so that a new token can take it.
+
+    The leader may keep an expired token for a day (`ExpiryTimer`), although no query shows it.
+    """
+    if state_level(tx) < _FREE_IDS_LEVEL:
+        return
+    for value in ids:
+        if strict_uuid_error(value):
+            continue
+        for token in (find_token(tx, value), token_with_secret(tx, value)):
+            if token is not None and token.is_expired(tx.now_ms):
+                remove_token(tx, token.accessor_id)
 
 
 def ids_error(reader: Reader, token: Token) -> str | None:
