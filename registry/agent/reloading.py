@@ -215,7 +215,9 @@ class Reloader:
         except BaseException as error:
             self._facade.reloads.has_failed = True
             if isinstance(error, ConfigError):
-                self._report([FileFault(tuple(error.errors), "no edit is applied", ())])
+                stops_start = await asyncio.to_thread(self._would_fail_to_start)
+                fault = FileFault(tuple(error.errors), "no edit is applied", (), stops_start)
+                self._report([fault])
             await self._configure_plugins(before)
             raise
         if not only_if_changed:
@@ -308,6 +310,13 @@ class Reloader:
         selection.definitions(settings, self._validator(config))
         host_errors(config).raise_any()
         validate_storage_engine(config, self._plugins)
+
+    def _would_fail_to_start(self) -> bool:
+        try:
+            self.validate_files()
+        except ConfigError:
+            return True
+        return False
 
     def _accept_rotated(self, key: str) -> None:
         """Do not report a changed `encrypt` as needing a restart if the keyring has that key."""

@@ -20,6 +20,9 @@ OWN_CHECKS_WAIT_S = 2.0
 #: How long the leader holds a `SyncReportCall` open. It forgets a report after twice this time.
 REPORT_WAIT_S: Final = 60.0
 
+#: How long a `StartObstaclesCall` waits for an agent's first report to a new leader.
+FIRST_REPORT_WAIT_S: Final = 3.0
+
 #: The most `BlockedRecord`s in one report, and the longest text in each.
 BLOCKED_MAX, TEXT_MAX = 32, 256
 
@@ -29,6 +32,9 @@ FILE_KIND: Final = "file"
 PLUGIN_KIND: Final = "plugin"
 #: The `kind` for a watch that keeps failing. Its `id` is `FILE:LINE`.
 WATCH_KIND: Final = "watch"
+
+#: Ends the `error` of a file with which its agent cannot start. Other versions read and send it.
+STOPS_START: Final = ", and it would stop the agent's next start"
 
 
 #: How many agents sync per second when all of them must, as after an election.
@@ -125,12 +131,32 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
     service: str = ""
 
     def visible(self, permissions: Permissions, value: list[BlockedRecord]) -> list[BlockedRecord]:
-        return [
-            each
-            for each in value
-            if permissions.allows("node", each.node, "read")
-            and (not each.service or permissions.allows("service", each.service, "read"))
-        ]
+        return [each for each in value if _may_read(permissions, each)]
+
+
+class StartObstaclesCall(LeaderCall[list[BlockedRecord]], frozen=True, array_like=True):
+    """Asks which files the agent of `node` has reported as obstacles to its next start.
+
+    A record that the token may not read is blanked and not left out, because an empty answer would
+    allow the stop.
+    """
+
+    method = "start-obstacles"
+    level = 6
+    takes_s = FIRST_REPORT_WAIT_S
+    authorize = needs("operator", "read")
+
+    node: str = ""
+
+    def visible(self, permissions: Permissions, value: list[BlockedRecord]) -> list[BlockedRecord]:
+        blank = BlockedRecord("", FILE_KIND, "", "", "rejected", "")
+        return [each if _may_read(permissions, each) else blank for each in value]
+
+
+def _may_read(permissions: Permissions, record: BlockedRecord) -> bool:
+    return permissions.allows("node", record.node, "read") and (
+        not record.service or permissions.allows("service", record.service, "read")
+    )
 
 
 class AgentTokensCall(LeaderCall[TokensInUse], frozen=True, array_like=True):

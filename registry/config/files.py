@@ -76,6 +76,7 @@ class FileFault(msgspec.Struct, frozen=True):
     errors: tuple[ConfigError, ...]
     effect: str
     services: tuple[str, ...]
+    stops_start: bool = False
 
 
 class AppliedFiles(msgspec.Struct, frozen=True):

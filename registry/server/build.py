@@ -27,6 +27,7 @@ from registry.calls.syncs import (
     BlockedRecordsCall,
     CheckLossCall,
     OwnRecordsCall,
+    StartObstaclesCall,
     SyncReportCall,
 )
 from registry.membership.addresses import format_address
@@ -646,6 +647,7 @@ def _own_handlers(core: _Core, access: _Access, cluster: _Cluster) -> CallHandle
         OwnRecordsCall: cluster.syncs.own_records,
         AgentTokensCall: cluster.syncs.agent_tokens,
         BlockedRecordsCall: cluster.syncs.blocked_records,
+        StartObstaclesCall: cluster.syncs.start_obstacles,
         CheckLossCall: core.completeness.check_loss,
         LeavingCall: core.departure.answer,
         **({ServerTokenCall: access.authorizer.server_tokens.answer} if access.authorizer else {}),

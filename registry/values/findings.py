@@ -18,6 +18,12 @@ SERVERS, LOG_ENGINE = "servers", "log-engine"
 #: Names of the self-checks for "a server could restart" and "it could reconnect over TLS".
 RESTART, TLS = "restart", "tls"
 
+#: The remedy for an agent that would fail to restart with its present files.
+FIX_FILES = (
+    "Keep it running, and fix that. For the reason, run `registry validate PATH...` on its host, "
+    "with its configuration files and directories."
+)
+
 #: The name of the note about an open upgrade.
 UPGRADE = "upgrade"
 

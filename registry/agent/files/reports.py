@@ -6,7 +6,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, zip_longest
 
 from registry.api_objects.diagnostics import BlockedRecord
-from registry.calls.syncs import BLOCKED_MAX, FILE_KIND, PLUGIN_KIND, TEXT_MAX, WATCH_KIND
+from registry.calls.syncs import (
+    BLOCKED_MAX,
+    FILE_KIND,
+    PLUGIN_KIND,
+    STOPS_START,
+    TEXT_MAX,
+    WATCH_KIND,
+)
 from registry.config.files import FileFault
 from registry.config.loading import LoadedConfig
 from registry.errors import escape_bytes
@@ -14,8 +21,12 @@ from registry.values.definitions import WatchDefinition
 
 
 def blocked_files(faults: Sequence[FileFault]) -> tuple[BlockedRecord, ...]:
-    """Return a record for each service of each file. Files take turns, because room is limited."""
-    in_turns = chain.from_iterable(zip_longest(*map(_records, faults)))
+    """Return a record for each service of each file. Files take turns, because room is limited.
+
+    The files that would stop the next start come first, because `ok-to-stop` must learn of them.
+    """
+    ordered = sorted(faults, key=lambda each: not each.stops_start)
+    in_turns = chain.from_iterable(zip_longest(*map(_records, ordered)))
     return tuple(islice(filter(None, in_turns), BLOCKED_MAX))
 
 
@@ -44,6 +55,7 @@ def _records(fault: FileFault) -> Iterator[BlockedRecord]:
     # The error's reason may quote a secret, so only the agent's log has it.
     what = f"has a mistake at {escape_bytes(error.field)}" if error.field else "cannot be loaded"
     place = (error.file or "the configuration")[-TEXT_MAX:]
-    text = f"{what}: {fault.effect}"[:TEXT_MAX]
+    ending = STOPS_START if fault.stops_start else ""
+    text = f"{what}: {fault.effect}"[: TEXT_MAX - len(ending)] + ending
     for service in fault.services or ("",):
         yield BlockedRecord("", FILE_KIND, place, service[:TEXT_MAX], "rejected", text)

@@ -242,15 +242,15 @@ class FileSelection:
             effect = "its last good version stays in effect" if last_good else "it is not applied"
             if last_good and last_good.is_partial:
                 effect = "only what is still valid of its last good version runs"
+            stops_start = not self._stands_alone(found[0])
             if isinstance(found[0], TurnsOffTls):
                 effect = found[0].reason
-            elif not self._stands_alone(found[0]):
-                effect += ", and it would stop the agent's next start"
+                stops_start = False
             versions = filter(None, (source, last_good))
             services = [name for each in versions for name in _service_names(each, names)]
             if source and not any(source.decoded.definitions.values()):
                 services += _guessed_services(source, last_good)
-            yield FileFault(found, effect, tuple(dict.fromkeys(services)))
+            yield FileFault(found, effect, tuple(dict.fromkeys(services)), stops_start)
 
 
 def _critical(check: Mapping[str, object], source: ConfigSource, where: str) -> dict[str, object]:

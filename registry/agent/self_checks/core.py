@@ -24,7 +24,7 @@ from registry.membership.agent_tags import FAILING_TAG
 from registry.runtime import start_state
 from registry.server.secrets.self_checks import undecryptable, unshared_keys
 from registry.server.server import Server
-from registry.values.findings import LOG_ENGINE, RESTART, TLS, Finding
+from registry.values.findings import FIX_FILES, LOG_ENGINE, RESTART, TLS, Finding
 from registry.values.members import MemberStatus
 from registry.values.text.quote import quote
 
@@ -203,8 +203,7 @@ async def restart(caller: Caller) -> list[Finding]:
         finding = Finding(
             severity="warning",
             text=f"{agent.node_name} would fail to restart, because of {error_places(error)}.",
-            remedy="Keep it running, and fix that. For the reason, run `registry validate PATH...` "
-            "on its host, with its configuration files and directories.",
+            remedy=FIX_FILES,
         )
         return [finding]
     return []

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 
+from registry.agent.caller import Caller
 from registry.agent.self_checks.asking import read_findings
 from registry.agent.self_checks.trial_start import Trial, ask_for_trial
 from registry.api_objects.operator import VerdictObject
 from registry.calls.cluster import AutopilotCall, AutopilotReport
-from registry.errors import NoPath, Unavailable
+from registry.calls.syncs import StartObstaclesCall
+from registry.errors import NoPath, ServerTooOld, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
 from registry.http.requests.params import DATACENTER
@@ -16,8 +18,8 @@ from registry.http.requests.targets import validate_datacenter
 from registry.server.cluster.readiness import Verdict, judge
 from registry.server.peers.members import server_of
 from registry.values.encryption.certificate_expiry import expiry_findings
-from registry.values.findings import LOG_ENGINE, RESTART, SERVERS, TLS, UPGRADE, Finding
-from registry.values.members import Member
+from registry.values.findings import FIX_FILES, LOG_ENGINE, RESTART, SERVERS, TLS, UPGRADE, Finding
+from registry.values.members import Member, MemberStatus
 
 routes = Routes()
 
@@ -55,12 +57,14 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     findings = await read_findings(request.caller)
     # A dead server cannot be tried, and may stop.
     is_silent = any(it.check == SERVERS and it.node.lower() in names for it in findings)
-    is_client = any(_is_named(each, node) and not server_of(each) for each in members)
-    trial = Trial() if is_silent or is_client else await ask_for_trial(request.caller, node)
+    client = next((each for each in members if _is_named(each, node) and not server_of(each)), None)
+    trial = Trial() if is_silent or client else await ask_for_trial(request.caller, node)
     if trial.has_passed or trial.objection:  # the running server may lack a new plugin
         findings = [it for it in findings if it.check != RESTART or it.node.lower() not in names]
     try:
         report = await request.caller.ask(AutopilotCall(with_readiness=True))
+        if client and client.status is MemberStatus.ALIVE:
+            trial = await _reported_obstacles(request.caller, client)
     except NoPath:
         raise
     except Unavailable as error:
@@ -70,19 +74,29 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
         except Unavailable:
             members = []  # show no names, because no server can check the token
     else:
-        if (found := _verdict(report, findings, members, node)) is None:
+        if (found := _verdict(report, findings, members, node, trial)) is None:
             raise (_UNKNOWN if request.caller.is_home else _UNKNOWN_THERE).error(node)
         verdict = found
-    if trial.objection:
-        verdict = Verdict(False, (trial.objection, *verdict.reasons), verdict.warnings)
-    verdict = _with_findings(verdict, findings, members, node)
+    verdict = _with_findings(verdict, trial.objection, findings, members, node)
     warnings = [*trial.warnings, *verdict.warnings]
     body = VerdictObject(OK=verdict.ok, Reasons=list(verdict.reasons), Warnings=warnings)
     return json_response(body, status=200 if verdict.ok else 409)
 
 
+async def _reported_obstacles(caller: Caller, client: Member) -> Trial:
+    """Return what a client agent has reported against its next start. It cannot be tried."""
+    try:
+        records = await caller.ask(StartObstaclesCall(node=client.name))
+    except ServerTooOld:
+        return Trial()
+    if not records:
+        return Trial()
+    places = ", ".join(dict.fromkeys(each.id for each in records if each.id)) or "its files"
+    return Trial(objection=f"{client.name} would fail to restart, because of {places}. {FIX_FILES}")
+
+
 def _verdict(
-    report: AutopilotReport, findings: list[Finding], members: list[Member], node: str
+    report: AutopilotReport, findings: list[Finding], members: list[Member], node: str, trial: Trial
 ) -> Verdict | None:
     """Return whether `node` may stop, or None if the node is unknown."""
     member = next((each for each in members if _is_named(each, node)), None)
@@ -94,13 +108,13 @@ def _verdict(
         return None
     no_vote = f"{member.name} has no vote, so writes do not depend on it."
     untried = "Whether it would start again was not tested: run `registry validate` on its host."
-    return Verdict(True, (no_vote, untried))
+    return Verdict(True, (no_vote,) if trial.objection else (no_vote, untried))
 
 
 def _with_findings(
-    verdict: Verdict, findings: list[Finding], members: list[Member], node: str
+    verdict: Verdict, objection: str, findings: list[Finding], members: list[Member], node: str
 ) -> Verdict:
-    """Add the self-checks' findings to the verdict.
+    """Add the objection of a trial start and the self-checks' findings to the verdict.
 
     An invalid certificate forbids the stop: open connections still work, but new ones would fail.
     """
@@ -110,13 +124,17 @@ def _with_findings(
     own = (each for each in findings if each.node.lower() in names)
     invalid = expired or [it for it in findings if (it.check, it.severity) == (TLS, "critical")]
     against = invalid + [x for x in own if x.check in (RESTART, TLS) and x.severity == "warning"]
-    reasons = [f"{each.text} {each.remedy}" for each in against]
+    reasons = _shortened([f"{each.text} {each.remedy}" for each in against])
+    reasons += [objection] if objection else []
+    # An obstacle to this agent's start does not matter if it never starts again. Other reasons do.
+    if reasons and verdict.ok and all(each.node.lower() in names for each in against):
+        reasons.append("A host that is being retired may stop anyway.")
     # The verdict already reports what the first two find, and an upgrade is a usual reason to stop.
     told = (SERVERS, LOG_ENGINE, UPGRADE)
     warnings = [each.text for each in findings if each.check not in told and each not in against]
     return Verdict(
         verdict.ok and not reasons,
-        (*_shortened(reasons), *verdict.reasons),
+        (*reasons, *verdict.reasons),
         (*verdict.warnings, *_shortened(warnings)),
     )
 

@@ -26,7 +26,9 @@ from registry.api_objects.diagnostics import HOST_FAULTS, BlockedRecord
 from registry.api_objects.keys import TokensInUse
 from registry.calls.syncs import (
     BLOCKED_MAX,
+    FIRST_REPORT_WAIT_S,
     REPORT_WAIT_S,
+    STOPS_START,
     TEXT_MAX,
     AgentProof,
     AgentTokensCall,
@@ -34,6 +36,7 @@ from registry.calls.syncs import (
     Epoch,
     OwnRecords,
     OwnRecordsCall,
+    StartObstaclesCall,
     SyncReportCall,
     TokenKind,
     spread_s,
@@ -197,6 +200,30 @@ class AgentSyncs:
         if service:
             return list(islice(chain(self._silent_hosts(service), wanted), LISTED_MAX))
         return list(islice(chain(wanted, self._unchecked()), LISTED_MAX))
+
+    async def start_obstacles(self, call: StartObstaclesCall) -> list[BlockedRecord]:
+        await self.state.read_barrier(ReadOptions())
+        await self._wait_for_first_report(call.node)
+        reported = (each for each in self._reported_records() if each.node == call.node)
+        return [each for each in reported if each.error.endswith(STOPS_START)]
+
+    async def _wait_for_first_report(self, name: str) -> None:
+        """Wait up to `FIRST_REPORT_WAIT_S` if a live agent has not reported to this leader yet."""
+        self._note_term()
+        member = self._members.get(name)
+        if member is None or not _must_report(member) or name in self._connected:
+            return
+        has_reported = asyncio.Event()
+
+        def note(reporter: str) -> None:
+            if reporter == name:
+                has_reported.set()
+
+        self.reported.subscribe(note)
+        try:
+            await is_set_within(has_reported, FIRST_REPORT_WAIT_S)
+        finally:
+            self.reported.unsubscribe(note)
 
     def faulty_files(self) -> list[BlockedRecord]:
         """Return one record for each faulty file, plugin or watch that an agent has reported."""

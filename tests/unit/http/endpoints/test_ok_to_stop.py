@@ -8,7 +8,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from registry.testing.in_process import InProcessAgent, agent_in_process
+from support.access.guarded import ACL, Guarded
 from support.access.secure_agents import member
 from support.timing.waiting import until
 
@@ -72,6 +75,65 @@ async def test_only_one_of_three_servers_may_stop(tmp_path: Path) -> None:
         for node in ("b", b.node.node_id):
             status, text = await ask(client, node)
             assert (status, '"OK":false' in text, "c does not answer" in text) == (409, True, True)
+
+
+RETIRED = "A host that is being retired may stop anyway."
+SERVER = {"server": True, "bootstrap": True, "acl": ACL}
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param('{"service": {"name": "web", "port": 80,}}', id="trailing-comma"),
+        pytest.param({"log_level": "loud"}, id="invalid-setting"),
+        pytest.param({"k" * 300: 1}, id="long-key"),
+        pytest.param({"ca_file": "/missing.pem"}, id="missing-file"),
+    ],
+)
+async def test_a_client_that_would_not_start_again_must_not_stop(
+    tmp_path: Path, content: object
+) -> None:
+    async with (
+        member(tmp_path / "a", SERVER, None) as first,
+        member(tmp_path / "b", {"acl": ACL}, first) as client,
+        member(tmp_path / "c", {"acl": ACL}, first),
+    ):
+        server = Guarded(first)
+        question = "operator/ok-to-stop?node="
+        await server.until(f"{question}b")
+        for number in range(40):  # more than a report has room for, and none stops a start
+            client.write_config(f"{number}.json", {"service": {"name": "db", "port": "none"}})
+        await server.until("operator/findings", lambda it: "is not applied" in str(it))
+        assert (await server.ok(f"GET {question}b"))["OK"]
+
+        client.write_config("web.json", content)
+        await Guarded(client).send("PUT agent/reload")
+        await server.until("operator/findings", lambda it: "next start" in str(it))
+        for asked, node in ((server, "B"), (Guarded(client), client.node.node_id)):
+            answer = await asked.send(f"GET {question}{node}")
+            reason, retired, *_ = answer.json()["Reasons"]
+            assert (answer.status_code, retired) == (409, RETIRED)
+            assert reason.startswith("b would fail to restart")
+        hidden = await server.send(f"GET {question}b", await server.token(operator="read"))
+        assert (hidden.status_code, "web.json" in hidden.text) == (409, False)
+        await server.until(f"{question}c")
+
+        (client.config_dir / "web.json").unlink()
+        await server.until(f"{question}b")
+
+
+async def test_a_server_may_be_retired_only_if_the_cluster_can_spare_it(tmp_path: Path) -> None:
+    keys = {"server": True, "bootstrap": True, "autopilot": {"server_stabilization_time": "1h"}}
+    async with (
+        member(tmp_path / "a", keys, None) as voter,
+        member(tmp_path / "b", {"server": True}, voter) as learner,
+    ):
+        await Guarded(voter).until("operator/raft/configuration", lambda it: it["Servers"][1:])
+        for agent, name, may_retire in ((voter, "a", False), (learner, "b", True)):
+            agent.write_config("web.json", "{,}")
+            status, text = await ask(voter, name)
+            assert (status, "would fail to restart" in text) == (409, True)
+            assert (RETIRED in text) is may_retire
 
 
 async def test_without_a_leader_the_answer_is_no(tmp_path: Path) -> None:

@@ -12,10 +12,12 @@ from msgspec.structs import replace
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.api_objects.diagnostics import BlockedRecord, Cause
 from registry.calls.syncs import (
+    STOPS_START,
     AgentProof,
     BlockedRecordsCall,
     OwnRecords,
     OwnRecordsCall,
+    StartObstaclesCall,
     SyncReportCall,
 )
 from registry.errors import Rejected, TooLarge
@@ -69,6 +71,17 @@ async def test_a_report_is_about_the_own_node_and_bounded(syncs: AgentSyncs) -> 
     found = await syncs.blocked_records(call)
     assert [each.node for each in found] == ["n1"]
     assert call.visible(NO_PERMISSIONS, found) == []
+
+
+async def test_a_new_leader_waits_for_the_report_of_obstacles(syncs: AgentSyncs) -> None:
+    record = BlockedRecord("n1", "file", "web.json:1", "", "rejected", f"is bad{STOPS_START}")
+    found, *_ = await asyncio.gather(
+        syncs.start_obstacles(StartObstaclesCall(node="n1")),
+        syncs.report(SyncReportCall(proof=AgentProof("n2", "secret of n2"))),
+        syncs.report(SyncReportCall(proof=OWN, blocked=(record,))),
+    )
+    assert found == [record]
+    assert await syncs.start_obstacles(StartObstaclesCall(node="n2")) == []
 
 
 async def test_an_agent_learns_only_the_ids_of_its_node(syncs: AgentSyncs) -> None:
