@@ -207,6 +207,15 @@ class NotServing(NoLeader):
         )
 
 
+class IncompleteState(NotServing):
+    """A server without a leader has no complete state of its own that it could save."""
+
+    def __init__(self) -> None:
+        NoLeader.__init__(
+            self, "this server has not received all of the cluster's data yet; ask another server"
+        )
+
+
 class ServersFrozen(NoLeader):
     """An operator has stopped the writes. Nothing was done."""
 

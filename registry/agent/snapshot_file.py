@@ -26,8 +26,8 @@ import msgspec
 from registry.agent.caller import Caller
 from registry.agent.storage_engine import has_rocksdb
 from registry.calls.cluster import FactsCall
-from registry.calls.dumps import DumpCall
-from registry.errors import Corrupt
+from registry.calls.dumps import DumpCall, StaleDumpCall
+from registry.errors import Corrupt, NoLeader, ServerTooOld
 from registry.plugin_api import SnapshotInfo
 from registry.runtime.background import Throttle, close_in_thread, file_in_background
 from registry.runtime.compression import LEVEL, GzipFile
@@ -37,6 +37,7 @@ from registry.server.secrets.calls import KeyReportCall, NeededKey
 from registry.server.secrets.census import KeyCensus
 from registry.state.backup.dump import STATE_STOP, StateDump, read_dump
 from registry.state.backup.rows import RowReader
+from registry.state.base import ReadResult
 from registry.state.cluster import IDENTITY_KEY, ClusterIdentity
 from registry.state.machine import SCHEMA
 from registry.storage.keys import STATE
@@ -89,14 +90,28 @@ def spool() -> IO[bytes]:
 
 
 async def save_archive(
-    caller: Caller, writer: WriteArchive | None = None, *, is_urgent: bool = False
-) -> tuple[AsyncGenerator[bytes, None], int]:
-    """Return the parts of a snapshot file of the leader's state, and the index of that state.
+    caller: Caller,
+    writer: WriteArchive | None = None,
+    *,
+    is_urgent: bool = False,
+    stale: bool = False,
+) -> ReadResult[AsyncGenerator[bytes, None]]:
+    """Return the parts of a snapshot file of the leader's state.
 
+    With `stale`, a server's own state is used if no leader answers within the hold time.
     The parts can be read on any event loop, or be dropped unread.
     """
-    servers = (await caller.ask(FactsCall())).configuration
-    dump = await caller.ask(DumpCall())
+    servers: list[dict[str, Any]] = []
+    try:
+        servers = (await caller.ask(FactsCall())).configuration
+        dump = await caller.ask(DumpCall())
+    except NoLeader as error:
+        if not stale:
+            raise
+        try:
+            dump = await caller.ask(StaleDumpCall())
+        except ServerTooOld as too_old:
+            raise error from too_old
     # Either the thread or the caller pops the dump from this list, and must then close it.
     unclaimed = [dump]
 
@@ -104,7 +119,12 @@ async def save_archive(
         return (writer or write_archive)(unclaimed.pop(), servers, throttle)
 
     try:
-        return _parts_of(await file_in_background(write, is_urgent=is_urgent)), dump.index
+        return ReadResult(
+            value=_parts_of(await file_in_background(write, is_urgent=is_urgent)),
+            index=dump.index,
+            known_leader=dump.stale is None,
+            last_contact_ms=dump.stale.last_contact_ms if dump.stale else 0,
+        )
     finally:
         with suppress(IndexError):  # the thread never starts if the caller is cancelled first
             unclaimed.pop().close()
@@ -180,6 +200,7 @@ def _meta(dump: StateDump, servers: list[dict[str, Any]], size: int) -> dict[str
             ]
         },
         "Size": size,
+        **({"StaleServer": dump.stale.node} if dump.stale else {}),
     }
 
 

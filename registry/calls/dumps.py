@@ -1,4 +1,4 @@
-"""The calls that fetch a dump of the leader's state."""
+"""The calls that fetch a dump of the state."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import IO, Final
 
 import msgspec
 
-from registry.calls.base import CallTarget, LeaderCall, decode, encode
+from registry.calls.base import Call, CallTarget, LeaderCall, decode, encode
 from registry.errors import RegistryError
 from registry.state.acl.declarations import needs
-from registry.state.backup.dump import StateDump
+from registry.state.backup.dump import StaleSource, StateDump
 
 DUMP_NEXT = "dump-next"
 DUMP_CLOSE = "dump-close"
@@ -31,6 +31,12 @@ class DumpOpened(msgspec.Struct, frozen=True, array_like=True):
     term: int
 
 
+class StaleDumpOpened(DumpOpened, frozen=True, array_like=True):
+    """The answer to `StaleDumpCall` of a server without a leader. `stale` is otherwise missing."""
+
+    stale: StaleSource | None = None
+
+
 class DumpHandle(msgspec.Struct, frozen=True, array_like=True):
     handle: int
 
@@ -43,20 +49,39 @@ class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
     takes_s = DUMP_LIMIT_S
 
     async def send(self, target: CallTarget) -> StateDump:
-        """Fetch the whole dump. Returns when all of it has arrived."""
-        opened = decode(await target.call(self.method, self.body()), DumpOpened)
-        handle = encode(DumpHandle(opened.handle))
-        file: IO[bytes] = tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)  # noqa: SIM115
+        return await _fetch(self, target)
+
+
+class StaleDumpCall(Call[StateDump], frozen=True, array_like=True):
+    """Like `DumpCall`, but a server that reaches no leader dumps its own state.
+
+    It does not wait for an election, so send `DumpCall` first. Raises `IncompleteState`.
+    """
+
+    method = "dump-open-stale"
+    level = 6
+    authorize = needs("acl", "write")
+    takes_s = DUMP_LIMIT_S
+
+    async def send(self, target: CallTarget) -> StateDump:
+        return await _fetch(self, target)
+
+
+async def _fetch(call: Call[StateDump], target: CallTarget) -> StateDump:
+    """Fetch the whole dump. Returns when all of it has arrived."""
+    opened = decode(await target.call(call.method, call.body()), StaleDumpOpened)
+    handle = encode(DumpHandle(opened.handle))
+    file: IO[bytes] = tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)  # noqa: SIM115
+    try:
         try:
-            try:
-                while piece := await target.call(DUMP_NEXT, handle):
-                    await asyncio.to_thread(file.write, piece)
-            finally:
-                with suppress(RegistryError):  # the dump also closes with the connection
-                    await target.call(DUMP_CLOSE, handle)
-        except BaseException:
-            file.close()
-            raise
-        file.seek(0)
-        pieces = iter(lambda: file.read(_PIECE_BYTES), b"")
-        return StateDump(opened.index, opened.term, pieces, file.close)
+            while piece := await target.call(DUMP_NEXT, handle):
+                await asyncio.to_thread(file.write, piece)
+        finally:
+            with suppress(RegistryError):  # the dump also closes with the connection
+                await target.call(DUMP_CLOSE, handle)
+    except BaseException:
+        file.close()
+        raise
+    file.seek(0)
+    pieces = iter(lambda: file.read(_PIECE_BYTES), b"")
+    return StateDump(opened.index, opened.term, pieces, file.close, opened.stale)

@@ -12,7 +12,15 @@ import msgspec
 
 from registry.calls.base import WITH_TOKEN, Call, TokenEnvelope, decode, encode, encode_answer
 from registry.calls.datacenters import RelayCall
-from registry.calls.dumps import DUMP_CLOSE, DUMP_NEXT, DumpCall, DumpHandle, DumpOpened
+from registry.calls.dumps import (
+    DUMP_CLOSE,
+    DUMP_NEXT,
+    DumpCall,
+    DumpHandle,
+    DumpOpened,
+    StaleDumpCall,
+    StaleDumpOpened,
+)
 from registry.calls.state import (
     FOLLOW,
     NEXT,
@@ -158,7 +166,8 @@ class ServerCalls:
             READ_ON: self.read_on,
             FOLLOW: self.follow_views,
             NEXT: self.next_updates,
-            DumpCall.method: self.open_dump,
+            DumpCall.method: partial(self.open_dump, DumpCall),
+            StaleDumpCall.method: partial(self.open_dump, StaleDumpCall),
             DUMP_NEXT: self.next_of_dump,
             DUMP_CLOSE: self.close_dump,
         }
@@ -240,11 +249,12 @@ class ServerCalls:
     async def next_updates(self, caller: RemoteClient, body: bytes, token: str = "") -> bytes:
         return encode(await self._subscriptions.next(caller))
 
-    async def open_dump(self, caller: RemoteClient, body: bytes, token: str = "") -> bytes:
+    async def open_dump(
+        self, kind: type[Call[StateDump]], caller: RemoteClient, body: bytes, token: str = ""
+    ) -> bytes:
         await _validate_content(body)
-        call = DumpCall.from_body(body)
-        if call.hop:
-            caller.validate_server()
+        call = kind.from_body(body)
+        validate_caller(caller, call, self._rpc.security.rules)
         if len(self._dumps.get(caller, ())) >= DUMPS_MAX:
             raise Overloaded("too many snapshots are being read by one agent; retry later")
         dump = await self._ask(call, token)
@@ -253,7 +263,8 @@ class ServerCalls:
             caller.on_end.append(lambda: self._forget(caller))
         handle = new_handle()
         self._dumps[caller][handle] = _OpenDump(dump, partial(self._close_dump, caller, handle))
-        return encode(DumpOpened(handle, dump.index, dump.term))
+        opened = handle, dump.index, dump.term
+        return encode(StaleDumpOpened(*opened, dump.stale) if dump.stale else DumpOpened(*opened))
 
     async def next_of_dump(self, caller: RemoteClient, body: bytes, token: str = "") -> bytes:
         """The next piece of a state dump; empty at the end."""

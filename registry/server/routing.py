@@ -11,13 +11,14 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, cast
 
 import msgspec
 
 from registry.calls.base import Call, LeaderCall
+from registry.calls.dumps import DumpCall, StaleDumpCall
 from registry.calls.state import CommandCall, QueryCall
-from registry.errors import NotLeader, OutcomeUnknown, ServersFrozen, TokenNotFound
+from registry.errors import NoLeader, NotLeader, OutcomeUnknown, ServersFrozen, TokenNotFound
 from registry.server.consensus import Consensus
 from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
 from registry.server.writing.pipeline import WritePipeline
@@ -141,6 +142,9 @@ class CallRouter(msgspec.Struct, frozen=True):
 
         Raises `NotLeader` if another server has forwarded the call here by mistake.
         """
+        if isinstance(call, StaleDumpCall) and self.forwarding.consensus.leader_id:
+            with suppress(NoLeader):
+                return cast("T", await self.ask(DumpCall(), token))
         answer = partial(self.here.answer, call, token)
         if isinstance(call, LeaderCall) and not call.hop:
             return await self.forwarding.to_leader(call, answer, token=token)

@@ -32,7 +32,7 @@ from registry.calls.cluster import (
 )
 from registry.calls.credentials import NO_ISSUER, AuthorityCall, CertificateCall, KeysCall
 from registry.calls.datacenters import DatacentersCall, FireCall, RelayCall
-from registry.calls.dumps import DumpCall
+from registry.calls.dumps import DumpCall, StaleDumpCall
 from registry.calls.upgrades import ClusterLevelCall
 from registry.errors import (
     ConnectionLost,
@@ -55,7 +55,8 @@ from registry.server.datacenters import DatacenterClients
 from registry.server.host import Gossip, ReplicatedState
 from registry.server.peers.members import Members
 from registry.server.peers.peers import Peers
-from registry.state.backup.dump import StateDump
+from registry.server.stale_dumps import validate_own_state
+from registry.state.backup.dump import StaleSource, StateDump
 from registry.state.base import ReadOptions
 
 #: How long a server has to answer a probe. The self-checks give it the same time.
@@ -91,6 +92,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
             HealthCall: self.cluster_health,
             ReadinessCall: self.readiness.own_readiness,
             DumpCall: self.open_dump,
+            StaleDumpCall: self.open_stale_dump,
             PeersCall: self.peers_answer,
         }
 
@@ -188,9 +190,17 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
 
     async def open_dump(self, call: DumpCall) -> StateDump:
         await self.state.read_barrier(ReadOptions())
+        return self._dump(None)
+
+    async def open_stale_dump(self, call: StaleDumpCall) -> StateDump:
+        validate_own_state(self.state.machine, self.consensus)
+        return self._dump(StaleSource(self.node_name, self.consensus.last_contact_ms()))
+
+    def _dump(self, stale: StaleSource | None) -> StateDump:
         machine = self.state.machine
         snapshot = machine.snapshot()
-        return StateDump(machine.index, self.consensus.term, machine.dump(snapshot), snapshot.close)
+        chunks = machine.dump(snapshot)
+        return StateDump(machine.index, self.consensus.term, chunks, snapshot.close, stale)
 
     async def peers_answer(self, call: PeersCall) -> PeersAnswer:
         driver = self.consensus

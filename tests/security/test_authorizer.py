@@ -24,7 +24,7 @@ from registry.calls.cluster import (
 )
 from registry.calls.credentials import KeysCall
 from registry.calls.datacenters import FireCall, RelayCall
-from registry.calls.dumps import DumpCall
+from registry.calls.dumps import DumpCall, StaleDumpCall
 from registry.calls.log_engines import MigrateCall
 from registry.calls.state import CommandCall, QueryCall
 from registry.errors import PermissionDenied
@@ -171,6 +171,7 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 CommandCall(hop=hop, command=KvSet(key=b"a")),
                 QueryCall(hop=hop, query=KvGet(key=b"a"), options=ReadOptions(mode="stale")),
                 DumpCall(hop),
+                StaleDumpCall(),
                 RemoveCall(hop, own_id, comes_back=True),
                 TransferCall(hop),
                 MigrateCall(hop, "raft"),

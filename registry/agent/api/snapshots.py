@@ -26,8 +26,8 @@ class AgentSnapshots(msgspec.Struct, frozen=True):
     async def save(self) -> AsyncGenerator[bytes, None]:
         self._actor.reaches("path", "/v1/snapshot")
         self._actor.require("acl", "", "write")
-        parts, _ = await self._actor.run(lambda: save_archive(self._actor.target()))
-        async with aclosing(parts):
+        saved = await self._actor.run(lambda: save_archive(self._actor.target()))
+        async with aclosing(saved.value) as parts:
             async for part in parts:
                 yield part
 

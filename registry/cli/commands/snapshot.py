@@ -76,6 +76,11 @@ def save(call: Invocation) -> None:
             partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)
+    if server := meta.get("StaleServer"):
+        warn(
+            f"Warning! No leader answered, so this is the state of the server {server}. "
+            "It may lack the latest writes."
+        )
     if "Report" in meta:
         _warn_of_losses(meta["Report"])
     print(f"Saved and verified snapshot to index {meta['Index']}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator
 from functools import partial
 from typing import IO, TypeVar
 
@@ -81,13 +81,13 @@ _BUFFER_BYTES = 1 << 20
 @routes.get("/v1/snapshot", DATACENTER, STALE, SAVED)
 async def save(request: ApiRequest) -> ApiResponse:
     """Return a snapshot of the replicated state."""
-    return file_response(*await save_archive(request.caller))
+    return file_response(await save_archive(request.caller, stale=STALE.of(request)))
 
 
-def file_response(parts: AsyncIterator[bytes], index: int) -> ApiResponse:
+def file_response(saved: ReadResult[AsyncGenerator[bytes, None]]) -> ApiResponse:
     """The response that sends a snapshot file."""
-    headers = index_headers(ReadResult(index=index, value=None))
-    return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=parts)
+    headers = index_headers(saved)
+    return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=saved.value)
 
 
 @routes.put(

@@ -72,6 +72,9 @@ class GrantSource(Protocol):
 
     def find(self, token: str) -> Grant | None: ...
 
+    async def find_confirmed(self, token: str) -> Grant | None:
+        """Like `find`, but without cached answers or the down policy. Needs no `prepare`."""
+
     async def prepare(self, token: str, is_open: bool) -> bool:
         """Fetch what `find` needs. Returns whether a cached grant must be read again.
 
@@ -127,6 +130,16 @@ class Authorizer:
         if ignores_token:
             return _UNKNOWN
         raise TokenNotFound
+
+    async def confirmed_permissions(self, token: str) -> Permissions:
+        """Return the permissions of a token, which never come from the down policy.
+
+        Raises `PermissionDenied`, also for a server's token.
+        """
+        grant = None if is_server_token(token) else await self._grants.find_confirmed(token)
+        if grant is None or (resolved := self.compile(grant)).left_s() <= 0:
+            raise TokenNotFound
+        return resolved.permissions
 
     def needs_preparation(self, token: str) -> bool:
         """Whether `prepare` has anything to do."""

@@ -10,10 +10,12 @@ import msgspec
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.calls.base import Call, CallHandlers, LeaderCall
 from registry.calls.cluster import FactsCall, RemoveCall
+from registry.calls.dumps import StaleDumpCall
 from registry.errors import NoLeader, NotLeader, TokenNotFound
 from registry.server.acl.authorizer import Authorizer
-from registry.server.consensus import Consensus
+from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
+from registry.server.stale_dumps import validate_own_state
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import ReadOptions, ReadQuery
 
@@ -23,7 +25,7 @@ T = TypeVar("T")
 class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
     """The `registry.server.routing.LocalCalls` that checks the token of each call."""
 
-    consensus: Consensus
+    consensus: ClusterConsensus
     state: ReplicatedState
     authorizer: Authorizer
     handlers: CallHandlers
@@ -54,9 +56,13 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
         """The permissions as the leader knows them: a follower may have missed a revocation.
 
         Calls with `ignores_token` must work without a leader, so they may use this server's state.
+        So does a `StaleDumpCall`, which the router passes on only if there is no leader.
         """
         consensus = self.consensus
         authorizer = self.authorizer
+        if isinstance(call, StaleDumpCall):
+            validate_own_state(self.state.machine, consensus)  # an empty state knows no token
+            return await authorizer.confirmed_permissions(token)
         if token or self.is_secondary:
             await authorizer.prepare(token, call.ignores_token)
         if authorizer.server_tokens.is_valid(token) or (

@@ -26,7 +26,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from registry.characters import is_printable
-from registry.errors import Overloaded, RegistryError, Unavailable
+from registry.errors import Overloaded, PermissionDenied, RegistryError, Unavailable
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import shielded
 from registry.server.acl.revalidation import Revalidation, TokenStore
@@ -166,6 +166,25 @@ class PrimaryGrants:
         if self._failure is None or not is_printable(secret) or self.is_stored(ANONYMOUS_SECRET):
             return None
         return Grant("", down_policy="allow" if self._settings.down_policy == "allow" else "deny")
+
+    async def find_confirmed(self, secret: str) -> Grant | None:
+        """Return the rules of a token from this server's state, or else from the primary.
+
+        Raises `PermissionDenied` if the primary does not answer, whatever the down policy is.
+        """
+        if self.is_stored(secret):
+            return grant_of(self._reader, secret)
+        if not is_printable(secret):
+            return None
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                found = await self._primary.read(ResolveToken(secret=secret), ReadOptions(), "")
+        except (Unavailable, TimeoutError) as error:
+            raise PermissionDenied(
+                "Permission denied: this server does not store the token, and the primary "
+                "datacenter does not answer"
+            ) from error
+        return None if found.value is None or found.value.local else found.value
 
     async def refresh(self, secret: str, *, waits: bool = True) -> None:
         """Ask the primary about a token that is not stored, unless the last answer is fresh."""

@@ -109,6 +109,9 @@ class SecondaryAcl:
     def find(self, token: str) -> Grant | None:
         return self.grants.find(token)
 
+    async def find_confirmed(self, token: str) -> Grant | None:
+        return await self.grants.find_confirmed(token)
+
     async def prepare(self, token: str, is_open: bool) -> bool:
         if self.grants.is_stored(token):
             return False

@@ -46,6 +46,9 @@ class StoredGrants:
     def find(self, token: str) -> Grant | None:
         return grant_of(self._machine.reader, token)
 
+    async def find_confirmed(self, token: str) -> Grant | None:
+        return self.find(token)
+
     def _note_restore(self, topics: frozenset[Topic]) -> None:
         if ALL in topics:
             self.needs_preparation = True

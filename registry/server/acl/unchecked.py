@@ -11,7 +11,9 @@ from typing import TypeVar
 import msgspec
 
 from registry.calls.base import Call, CallHandlers
-from registry.server.acl.mixed import AclModeCheck
+from registry.calls.dumps import StaleDumpCall
+from registry.errors import PermissionDenied
+from registry.server.acl.mixed import MIXED_MODES, AclModeCheck
 
 T = TypeVar("T")
 
@@ -25,4 +27,6 @@ class UncheckedCalls(msgspec.Struct, frozen=True):
     def answer(self, call: Call[T], token: str) -> Awaitable[T]:
         if not call.ignores_token:
             self.others.validate_open()
+        if isinstance(call, StaleDumpCall) and not self.others.allow_stale_reads():
+            raise PermissionDenied(MIXED_MODES)
         return self.handlers[type(call)](call)

@@ -40,6 +40,13 @@ class BadDump(Corrupt):
     """The bytes are not a valid dump. All servers that read them raise the same error."""
 
 
+class StaleSource(msgspec.Struct, frozen=True, array_like=True):
+    """The server that has dumped its own state, because it reached no leader."""
+
+    node: str
+    last_contact_ms: int
+
+
 @dataclass(slots=True)
 class StateDump:
     """The replicated state at one moment. `index` is the index that clients see.
@@ -52,6 +59,7 @@ class StateDump:
     term: int
     chunks: Iterator[bytes]
     close: Callable[[], None]
+    stale: StaleSource | None = None  # None = the leader's state
 
     def __enter__(self) -> StateDump:
         return self

@@ -21,7 +21,7 @@ from msgspec.structs import FieldInfo
 
 from registry.builtins import register_state
 from registry.calls.base import Call, TokenEnvelope, _answer_type
-from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened
+from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened, StaleDumpCall, StaleDumpOpened
 from registry.calls.state import CommandCall, QueryCall, ReadAnswer, ReadCall, ReadOnCall, WriteCall
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.store.revisions import Revision
@@ -256,6 +256,8 @@ def present() -> Shapes:
             roots |= dict.fromkeys(map(_table_root, each.readers), bytes)
         elif each is DumpCall:
             roots[f"call {each.method}"] = each
+        elif each is StaleDumpCall:
+            roots[f"call {each.method}"] = _with_result(each, StaleDumpOpened)
         elif _is_call(each):
             roots[f"call {each.method}"] = _with_result(each, _answer_type(each))
     return Shapes.of(roots, FEATURE_LEVEL)

@@ -35,8 +35,10 @@ async def save_for_consul(request: ApiRequest) -> ApiResponse:
     except ValueError as error:
         raise _BAD_VERSION.error(error) from error
     # Urgent, because during a switch to Consul all writes are paused until this is done.
-    saved = await save_archive(request.caller, partial(_write, target), is_urgent=True)
-    return file_response(*saved)
+    saved = await save_archive(
+        request.caller, partial(_write, target), is_urgent=True, stale=STALE.of(request)
+    )
+    return file_response(saved)
 
 
 def _write(*arguments: Any) -> IO[bytes]:
