@@ -15,6 +15,7 @@ from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import NEW_FILES, Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
 from registry.cli.command import Invocation, UsageError, duration, duration_flag
+from registry.cli.file_arguments import is_stdout
 from registry.values.text.goflags import Flag, integer, switch
 
 #: In front of the name of a -file, it asks for the references in that file to be filled in.
@@ -220,7 +221,7 @@ def _whole(text: str) -> Output:
 
 
 def _path(text: str) -> Path | None:
-    if not text:
+    if not text or is_stdout(text):
         return None
     path = Path(os.path.abspath(text))
     if not os.path.isdir(path.parent):

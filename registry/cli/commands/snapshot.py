@@ -20,11 +20,11 @@ from typing import Any, BinaryIO
 
 from registry.api_objects.steering import DrainObject
 from registry.cli.command import CommandError, Invocation, command, fails_as, file_fails_as
+from registry.cli.file_arguments import is_stdout, is_stream, reading, writing
 from registry.cli.on_call.out_of_service import DRAINS_PATH, read_for_hint, summary
 from registry.cli.output import warn
 from registry.cli.responses import decode
 from registry.errors import Corrupt
-from registry.runtime.private_files import open_private
 from registry.runtime.tar_files import NO_ARCHIVE, READ_BYTES_MAX, TAR_ERRORS, open_tar, tar_reason
 from registry.values.text.goflags import Flag, switch
 from registry.values.text.quote import quote
@@ -40,6 +40,7 @@ _GZIP_HEAD_BYTES = 10
 _HASHED = ("meta.json", "state.bin")
 
 CANNOT_OPEN = "Error opening snapshot file"
+_CANNOT_WRITE = "Error writing unverified snapshot file"
 
 #: The values that -append-filename accepts, in their order in the file name.
 _NAME_PARTS = ("version", "dc", "node", "status")
@@ -59,23 +60,22 @@ def save(call: Invocation) -> None:
 
     $ registry snapshot save backup.snap
 
+    With - as FILE, the snapshot goes to standard output once it is verified.
     A file for Consul is not a complete backup. The command names what it lacks.
     """
-    path = Path(call.only_argument("FILE"))
-    if not path.name:
+    name = call.only_argument("FILE")
+    if not (path := Path(name)).name:
         raise CommandError("Error! FILE needs a file's name, such as backup.snap")
-    if call["append-filename"]:
-        path = path.with_stem("-".join((path.stem, *_name_parts(call))))
-    # Download under a temporary name, so that FILE is never incomplete.
-    partial = path.with_name(f"{path.name}.unverified")
-    try:
-        with file_fails_as("Error writing unverified snapshot file", str(path)):
-            _download(call, partial)
+    with file_fails_as(_CANNOT_WRITE, name):
+        if call["append-filename"]:
+            if is_stream(name):
+                raise CommandError(f"Error! -append-filename needs a regular file, not {name}")
+            name = str(path.with_stem("-".join((path.stem, *_name_parts(call)))))
+        messages = sys.stderr if is_stdout(name) else sys.stdout
+        with writing(name) as file:
+            _download(call, file)
             with fails_as("Error verifying snapshot file"):
-                meta = verify(partial)
-            partial.replace(path)
-    finally:
-        partial.unlink(missing_ok=True)
+                meta = verify_file(file)
     if server := meta.get("StaleServer"):
         warn(
             f"Warning! No leader answered, so this is the state of the server {server}. "
@@ -83,7 +83,7 @@ def save(call: Invocation) -> None:
         )
     if "Report" in meta:
         _warn_of_losses(meta["Report"])
-    print(f"Saved and verified snapshot to index {meta['Index']}")
+    print(f"Saved and verified snapshot to index {meta['Index']}", file=messages)
 
 
 def _warn_of_losses(given: Any) -> None:
@@ -112,15 +112,12 @@ def _name_parts(call: Invocation) -> list[str]:
     return [values[part].replace("/", "_") for part in _NAME_PARTS if part in wanted]
 
 
-def _download(call: Invocation, partial: Path) -> None:
+def _download(call: Invocation, file: BinaryIO) -> None:
     version = call["consul-version"]
     path, query = ("/v1/snapshot/consul", {"version": version}) if version else ("/v1/snapshot", {})
-    with open(partial, "wb", opener=open_private) as file:
-        with fails_as("Error saving snapshot"):
-            for piece in call.client.stream(path, query):
-                file.write(piece)
-        file.flush()
-        os.fsync(file.fileno())
+    with fails_as("Error saving snapshot"):
+        file.writelines(call.client.stream(path, query))
+    file.seek(0)
 
 
 @command(
@@ -130,15 +127,15 @@ def _download(call: Invocation, partial: Path) -> None:
 )
 def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file
-    was saved are lost. It names the drains that end or return.
+    was saved are lost. It names the drains that end or return. FILE may be - for standard input.
 
     The file may be a snapshot of Consul. `snapshot inspect` shows what is imported.
     """
     path = call.only_argument("FILE")
     with (
         file_fails_as(CANNOT_OPEN, path),
+        reading(path) as file,
         fails_as("Error restoring snapshot"),
-        open(path, "rb") as file,
         _progress(file),
     ):
         before = read_for_hint(call, DRAINS_PATH, list[DrainObject], stale=True)
@@ -161,13 +158,14 @@ def _warn_of_drains(before: list[DrainObject], after: list[DrainObject] | None) 
 @contextmanager
 def _progress(file: BinaryIO) -> Iterator[None]:
     """Print the progress of a long restore on standard error."""
-    size = os.fstat(file.fileno()).st_size
+    # A pipe has neither a size nor a position.
+    size = os.fstat(file.fileno()).st_size if file.seekable() else 0
     began = time.monotonic()
     over = threading.Event()
 
     def follow() -> None:
         while not over.wait(PROGRESS_INTERVAL_S):
-            say_progress(progress_text(file.tell(), size, time.monotonic() - began))
+            say_progress(progress_text(file.tell() if size else 0, size, time.monotonic() - began))
 
     following = threading.Thread(target=follow, daemon=True)
     following.start()

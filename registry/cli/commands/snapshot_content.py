@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
+import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
-from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import msgspec
 
@@ -21,7 +21,8 @@ from registry.app.snapshot_records import (
     read_state,
 )
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as, file_fails_as
-from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify
+from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify_file
+from registry.cli.file_arguments import reading
 from registry.cli.output import print_json, table, warn
 from registry.errors import StorageError
 from registry.values.consul_report import ConsulReport
@@ -50,16 +51,19 @@ def inspect(call: Invocation) -> None:
     It names the secrets keys that a restore needs, by the start of their SHA-256.
     For a snapshot of Consul, it also shows what a restore takes, skips and refuses.
     """
-    path = call.only_argument("FILE")
+    with _verified(call.only_argument("FILE")) as (archive, meta):
+        _inspect(call, archive, meta)
+
+
+def _inspect(call: Invocation, archive: BinaryIO, meta: dict[str, Any]) -> None:
     is_json = call.wants_json
     # As in Consul, -kvdepth and -kvfilter imply -kvdetails.
     has_keys = call["kvdetails"] or not call.flags.given.isdisjoint(("kvdepth", "kvfilter"))
-    meta = _verified(path)
     meta = {name: meta[name] for name in ("ID", "Size", "Index", "Term", "Version")}
     if not is_json:
         print(table([[name, str(value)] for name, value in meta.items()], gap=6), flush=True)
     try:
-        with _state(path) as (rows, consul):
+        with _state(archive) as (rows, consul):
             types, keys, content = _measure(call, rows, has_keys=has_keys)
     except StorageError as error:
         if is_json or has_keys:
@@ -108,9 +112,13 @@ def decode(call: Invocation) -> None:
     """Prints the content of a snapshot file, one JSON object with Type and Data per line. This
     includes the secrets of tokens, but not those of releases, which are encrypted.
     """
-    path = call.only_argument("FILE")
-    _print_record("SnapshotHeader", _verified(path))
-    with fails_as(_UNREADABLE), _state(path) as (rows, consul):
+    with _verified(call.only_argument("FILE")) as (archive, meta):
+        _print_record("SnapshotHeader", meta)
+        _print_rows(archive)
+
+
+def _print_rows(archive: BinaryIO) -> None:
+    with fails_as(_UNREADABLE), _state(archive) as (rows, consul):
         if consul is not None and (refusal := consul.refusal()):
             raise CommandError(f"{_UNREADABLE}: {refusal}")
         for row in rows:
@@ -122,16 +130,27 @@ def _print_record(kind: str, data: Any) -> None:
     print(json.dumps({"Data": data, "Type": kind}, separators=(",", ":")))
 
 
-def _verified(path: str) -> dict[str, Any]:
-    with file_fails_as(CANNOT_OPEN, path), fails_as("Error verifying snapshot"):
-        return verify(Path(path))
+@contextmanager
+def _verified(path: str) -> Iterator[tuple[BinaryIO, dict[str, Any]]]:
+    """Yield the verified file at offset 0, and its metadata."""
+    with ExitStack() as stack:
+        with file_fails_as(CANNOT_OPEN, path):
+            archive = stack.enter_context(reading(path))
+            if not archive.seekable():  # a pipe can be read only once
+                pipe, archive = archive, stack.enter_context(tempfile.TemporaryFile())
+                shutil.copyfileobj(pipe, archive)
+                archive.seek(0)
+            with fails_as("Error verifying snapshot"):
+                meta = verify_file(archive)
+            archive.seek(0)
+        yield archive, meta
 
 
 @contextmanager
-def _state(path: str) -> Iterator[tuple[Iterator[SnapshotRow], ConsulReport | None]]:
+def _state(archive: BinaryIO) -> Iterator[tuple[Iterator[SnapshotRow], ConsulReport | None]]:
     """The rows that a restore would write, and the report if it is a snapshot of Consul."""
     with tempfile.TemporaryFile() as state:
-        with file_fails_as(_UNREADABLE, path), open(path, "rb") as archive:
+        with file_fails_as(_UNREADABLE, tempfile.gettempdir()):
             report = read_state(archive, state)
         yield read_rows(iter(partial(state.read, PIECE_BYTES), b"")), report
 

@@ -473,6 +473,8 @@ def test_the_host_says_which_variables_a_release_sets(
         ("render -follow", "needs -out or -file"),
         ("render -follow -file=a", "NAME=PATH"),
         ("render -out=a -file=b=a", "a path of its own"),
+        ("render -out=- -follow", "a path of its own"),
+        ("render -out=/dev/stdout -follow", "a path of its own"),
         ("render -out=a -check=true", "would see the old files"),
         ("render -out=/no/such/a", "/no/such does not exist"),
     ],
