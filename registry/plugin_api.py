@@ -768,6 +768,14 @@ class Snapshots(Protocol):
         """Yield a new snapshot file in parts. Use `contextlib.aclosing` to stop early."""
         ...
 
+    async def validate_room(self, directory: Path, size_bytes: int) -> None:
+        """Call this before you write each part to a file, because a full disk stops a server.
+
+        Raises `DiskFull` if the part could leave the agent's data directory less than 64 MiB, and
+        `OSError`. The temporary files of `save` and `verify` keep the same reserve.
+        """
+        ...
+
     async def verify(self, path: Path, *, restore: bool = False) -> SnapshotInfo:
         """Check a file's checksums and decode every row, as a restore does. Changes nothing.
 

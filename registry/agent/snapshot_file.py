@@ -42,6 +42,7 @@ from registry.state.cluster import IDENTITY_KEY, ClusterIdentity
 from registry.state.machine import SCHEMA
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
+from registry.storage.reserve import validate_room
 from registry.storage.store import Batch, Store
 from registry.values.text.quote import quote
 
@@ -84,9 +85,23 @@ async def keys_error(caller: Caller, needed: list[NeededKey]) -> str:
     return "; ".join(report.gaps())
 
 
-def spool() -> IO[bytes]:
-    """Return a temporary file. It is kept in memory while it is small, and deleted when closed."""
-    return tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)
+class _Spool(tempfile.SpooledTemporaryFile[bytes]):
+    def __init__(self, data_dir: Path | None) -> None:
+        super().__init__(_SPOOL_BYTES_MAX)
+        self._data_dir = data_dir
+
+    def write(self, data: Any) -> int:
+        if self._data_dir and self.tell() + len(data) > _SPOOL_BYTES_MAX:
+            validate_room(Path(tempfile.gettempdir()), len(data), self._data_dir)
+        return super().write(data)
+
+
+def spool(data_dir: Path | None = None) -> IO[bytes]:
+    """Return a temporary file. It is kept in memory while it is small, and deleted when closed.
+
+    With `data_dir`, a write raises `DiskFull` rather than take that directory's reserve.
+    """
+    return _Spool(data_dir)
 
 
 async def save_archive(
@@ -145,15 +160,20 @@ def _parts_of(file: IO[bytes]) -> AsyncGenerator[bytes, None]:
 
 
 def write_archive(
-    dump: StateDump, servers: list[dict[str, Any]], throttle: Throttle, **more: Any
+    dump: StateDump,
+    servers: list[dict[str, Any]],
+    throttle: Throttle,
+    *,
+    data_dir: Path | None = None,
+    **more: Any,
 ) -> IO[bytes]:
     """Write `dump` to a temporary snapshot file, and return that file at offset 0.
 
-    `more` are extra fields for `meta.json`. The dump is closed.
+    `more` are extra fields for `meta.json`. `data_dir` is as in `spool`. The dump is closed.
     """
-    archive = spool()
+    archive = spool(data_dir)
     try:
-        with dump, spool() as state:
+        with dump, spool(data_dir) as state:
             size, state_sum = _copy(dump.chunks, state, throttle)
             meta = msgspec.json.encode(_meta(dump, servers, size) | more)
             sums = f"{hashlib.sha256(meta).hexdigest()}  {_META}\n{state_sum}  {_STATE}\n"
@@ -244,14 +264,17 @@ def is_consul_state(state: IO[bytes]) -> bool:
     return b"\x81" <= head[:1] <= b"\x8f" and b"\xa9LastIndex" in head
 
 
-def inspect_archive(path: Path, throttle: Throttle, *, restore: bool) -> SnapshotInfo:
+def inspect_archive(
+    path: Path, throttle: Throttle, *, restore: bool, data_dir: Path | None
+) -> SnapshotInfo:
     """Verify a snapshot file like `read_archive`, and return what it says about itself."""
-    with path.open("rb") as archive, spool() as state:
+    with path.open("rb") as archive, spool(data_dir) as state:
         meta = unpack_archive(archive, state, throttle)
         _validate_state(state, throttle, content := Content())
-        if restore:
-            _restore_on_trial(state, throttle)
         size = state.seek(0, io.SEEK_END)
+        if restore:
+            validate_room(Path(tempfile.gettempdir()), size, data_dir)
+            _restore_on_trial(state, throttle)
     index = meta.get("Index")
     term = meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):

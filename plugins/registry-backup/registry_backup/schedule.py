@@ -167,6 +167,7 @@ class Schedule:
             with await _create_partial(directory, term) as file:
                 async with aclosing(context.api.snapshots.save()) as parts:
                     async for part in parts:
+                        await context.api.snapshots.validate_room(partial.parent, len(part))
                         size_bytes += await asyncio.to_thread(file.write, part)
                 await asyncio.to_thread(sync, file)
             info = await context.api.snapshots.verify(partial)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import shutil
 import stat
 import sys
+import tempfile
 import time
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -436,3 +438,47 @@ def test_a_leader_deletes_partial_files_but_not_those_of_its_successor(tmp_path:
 def test_invalid_settings_are_rejected(given: dict[str, Any]) -> None:
     with pytest.raises(msgspec.ValidationError):
         msgspec.convert(given, Settings)
+
+
+@pytest.mark.parametrize(
+    ("full", "fails"),
+    [
+        pytest.param({"data", "backups"}, True, id="beside-the-store"),
+        pytest.param({"data", "tmp"}, True, id="temporary-files-beside-the-store"),
+        pytest.param({"backups", "tmp"}, False, id="small-disk-of-its-own"),
+        pytest.param({"data"}, False, id="server-on-another-disk"),
+    ],
+)
+async def test_a_backup_leaves_the_server_its_disk_reserve(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: set[str], fails: bool
+) -> None:
+    """The directories in `full` are on a disk that has the reserve left, and nothing more."""
+    directory = tmp_path / "backups"
+    real = shutil.disk_usage(tmp_path)
+
+    def usage(path: str | Path) -> Any:
+        is_full = Path(path).relative_to(tmp_path).parts[0] in full
+        return real._replace(free=64 << 20 if is_full else 1 << 30)
+
+    (tmp_path / "tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
+    monkeypatch.setattr("registry.agent.snapshot_file._SPOOL_BYTES_MAX", 1)
+    async with agent_in_process(
+        {"backup": registry_backup},
+        config=section(directory),
+        arguments=("-server", "-bootstrap"),
+        data_dir=tmp_path / "data",
+    ) as agent:
+        first = await next_backup(agent)
+        with monkeypatch.context() as patches:
+            patches.setattr(shutil, "disk_usage", usage)
+            await agent.http.post("/v1/backup")
+
+            async def has_ended() -> bool:
+                status = await status_of(agent)
+                return bool(status["Failure"]) or status["Last"]["File"] != str(first)
+
+            await until(has_ended)
+            assert ("must keep 64 MiB free" in await findings(agent)) == fails
+            assert (list(directory.iterdir()) == [first]) == fails
+        await back_up(agent, Path((await status_of(agent))["Last"]["File"]))

@@ -36,6 +36,7 @@ import msgspec
 from registry.errors import Corrupt, DamagedStore, DiskFull, RemoteProtocolError, StorageError
 from registry.raft.messages import SnapshotMeta
 from registry.runtime.private_files import make_private_directory, remove_tree
+from registry.storage.reserve import RESERVE_BYTES
 from registry.storage.wal import sync_directory
 
 #: How many finished snapshots are kept (section 17).
@@ -46,8 +47,6 @@ _READ_BYTES = 1 << 20
 _BUILDING = "building-"
 _INCOMING = "incoming-"
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-#: Free space that must remain on the disk besides a snapshot. A full disk stops the server.
-_RESERVE_BYTES = 64 << 20
 
 
 class SnapshotStore(ABC):
@@ -189,7 +188,7 @@ def write_snapshot(
             building.write(chunk)
             # A small snapshot needs a small reserve, so that a server whose disk is nearly full can
             # still send its data to a replacement.
-            if not snapshots.has_room(min(building.offset, _RESERVE_BYTES)):
+            if not snapshots.has_room(min(building.offset, RESERVE_BYTES)):
                 raise DiskFull(
                     f"no room on this server for a snapshot of at least {building.offset} bytes: "
                     "free some space on its disk"
@@ -242,7 +241,7 @@ class FileSnapshots(SnapshotStore):
         with _translated("receive", meta.id):
             free = shutil.disk_usage(self._root).free
         # Require twice the snapshot's size: it is also copied into the store, beside the old state.
-        if free < 2 * meta.size + _RESERVE_BYTES:
+        if free < 2 * meta.size + RESERVE_BYTES:
             raise DiskFull(
                 f"no room to install a snapshot of {meta.size} bytes: {free} bytes are free"
             )
