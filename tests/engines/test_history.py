@@ -71,6 +71,38 @@ def test_a_promoted_standby_gets_the_writes_that_it_lacks(tmp_path: Path) -> Non
             assert_repaired(cluster, late)
 
 
+@pytest.mark.parametrize("by", ["reload", "restart"])
+def test_servers_move_to_a_restored_dump_one_by_one(tmp_path: Path, by: str) -> None:
+    def configure(server: AgentProcess, url: str) -> None:
+        server.write_config("20-engine.json", {"plugins": {"settings": {"postgres": {"url": url}}}})
+
+    def move(server: AgentProcess) -> None:
+        configure(server, engine.testing.url_of(engine.server, database="copy"))
+        if by == "reload":
+            server.client.put("/v1/agent/reload")
+            wait_until(lambda: "uses the reloaded settings" in server.log_path.read_text(), by)
+        else:
+            server.stop()
+            server.start()
+
+    skip_without("postgres")
+    with running_engine("postgres") as engine:
+        arguments = [each for each in engine.founding_arguments if "-config-file" not in each]
+        cluster = AgentCluster(tmp_path, servers=2, config=CONFIG, arguments=arguments)
+        for server in cluster.servers:
+            configure(server, engine.server.url)
+        with cluster:
+            leader = cluster.leader()
+            (follower,) = cluster.followers()
+            engine.server.sql("CREATE DATABASE copy")
+            engine.server.sql(engine.server.dump(), "copy")
+            move(follower)
+            write_keys(leader)
+            wait_until(lambda: has(follower, KEYS[-1]), "a follower with all keys")
+            move(leader)
+            assert_repaired(cluster, follower)
+
+
 def test_an_emptied_etcd_is_filled_again(tmp_path: Path) -> None:
     skip_without("etcd")
     with running_engine("etcd") as engine:

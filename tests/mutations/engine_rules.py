@@ -65,6 +65,11 @@ ENGINE_RULES = {
         [(ExternalLogCore._report, "self.wants_relay and self.takes_entries", "False")],
         "server/test_engine_followers.py::test_a_follower_without_the_engine_is_current_but_unhealthy",
     ),
+    "copied-database": Rule(
+        "a follower waits for good on a copy of the database, and later leads there",
+        [(EngineCalls._read, "not found and announced > index", "False")],
+        "server/test_engine_history.py::test_servers_that_move_to_a_copy_one_by_one_lose_no_write",
+    ),
     "relay-history": Rule(
         "a follower takes the leader's entries of another history",
         [(relay.continues, " and not contradicts(log, request.entries)", "")],

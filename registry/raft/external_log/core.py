@@ -66,6 +66,7 @@ class ExternalLogCore(RaftCore):
     dead_voters: frozenset[str] = frozenset()
     _trimmed_at = 0  # our last index when we found that the engine had trimmed the entries after it
     _reported_index = 0
+    _announced = 0, 0  # (term, commit index) of the latest heartbeat
     # (commit index, tick) of a heartbeat whose commit index our log has not reached yet.
     _awaited: tuple[int, int] | None = None
 
@@ -155,6 +156,15 @@ class ExternalLogCore(RaftCore):
         lag_ticks = self._lag.ticks(self._log.last_index)
         return lag_ticks > self.patience_ticks and self._led_at is not None
 
+    @property
+    def announced_index(self) -> int:
+        """The commit index that the leader of this term last announced, or 0.
+
+        It outlasts the leader, so that a candidate does not lead without these entries.
+        """
+        term, index = self._announced
+        return index if term == self.term else 0
+
     def contradicts(self, entries: Sequence[Entry]) -> bool:
         """Whether these entries from the engine conflict with entries that the leader relayed."""
         return relay.contradicts(self._log, entries)
@@ -192,6 +202,10 @@ class ExternalLogCore(RaftCore):
     def fell_behind(self, last_index: int) -> None:
         """Record that the engine has already trimmed the entries that follow `last_index`."""
         self._trimmed_at = last_index
+
+    def failed_over(self) -> None:
+        """Record a failover of the engine, which may have lost the announced entries for good."""
+        self._announced = 0, 0
 
     def lead(self, epoch: int) -> None:
         """Become leader if still possible.
@@ -348,6 +362,7 @@ class ExternalLogCore(RaftCore):
     def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
         if not self._accept_leader(request):
             return
+        self._announced = request.term, request.commit_index
         self._note_contact()
         self.is_overdue = self._awaited is not None
         self._awaited = self._awaited or (request.commit_index, self._replica.now)

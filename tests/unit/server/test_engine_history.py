@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from registry.errors import NotServing, Rejected
 from registry.hooks import EngineDescription, Item
+from registry.raft.messages import AppendRequest
 from registry.raft.shell.engine import records
 from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY
 from registry.raft.shell.settings import RaftSettings
@@ -21,8 +22,6 @@ from registry.testing.memory_engine import LogInMemory, MemoryEngine
 from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, cluster_of
 from support.timing.snapshots import delayed_snapshots
 from support.timing.waiting import until
-
-pytestmark = pytest.mark.slow
 
 FAST = RaftSettings(election_timeout_ms=200)
 SHORT_LOG = replace(
@@ -107,6 +106,7 @@ async def reports(member: LocalServer, text: str) -> None:
     await until(lambda: text in member.driver.engine_health.error, text)
 
 
+@pytest.mark.slow
 async def test_a_server_that_lacks_the_lost_entries_waits_for_them() -> None:
     async with scene_of(2) as scene:
         cluster = scene.cluster
@@ -127,6 +127,7 @@ async def test_a_server_that_lacks_the_lost_entries_waits_for_them() -> None:
         await scene.write()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("generation", [1, 2], ids=["backup", "failover"])
 async def test_a_leader_that_survives_the_loss_appends_again(generation: int) -> None:
     async with scene_of() as scene:
@@ -141,6 +142,7 @@ async def test_a_leader_that_survives_the_loss_appends_again(generation: int) ->
         assert (await cluster.leader()).driver.term > term
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_empty", [False, True], ids=["backup", "empty"])
 async def test_a_snapshot_replaces_entries_that_no_server_has(is_empty: bool) -> None:
     async with scene_of(2, SHORT_LOG) as scene:
@@ -161,6 +163,57 @@ async def test_a_snapshot_replaces_entries_that_no_server_has(is_empty: bool) ->
         assert any(map(records.is_gap, log.entries))
 
 
+async def follower_on_a_copy(scene: Scene) -> tuple[LocalServer, LocalServer, Database]:
+    """Return the leader, a follower, and a copy of the database that only this follower uses."""
+    leader = await scene.cluster.leader()
+    await scene.cluster.kill(follower := await scene.cluster.follower())
+    copy = scene.database.copy("copy", 1)
+    scene.start(copy, follower)
+    await until(lambda: follower.driver.leader_id)
+    return leader, follower, copy
+
+
+async def test_servers_that_move_to_a_copy_one_by_one_lose_no_write() -> None:
+    async with scene_of(2) as scene:
+        leader, follower, copy = await follower_on_a_copy(scene)
+        await scene.write(3)
+        await reports(follower, "has lost the entries")
+        await scene.cluster.kill(leader)
+        await reports(follower, f"but the server at {leader.address} does not")
+        scene.start(copy, leader)
+        await scene.write()
+        assert any(scene.keys[1] in each for each in scene.log_in(copy).entries)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["leader-returns", "failover"])
+async def test_a_follower_that_has_only_heard_of_a_write_does_not_lead_on_a_copy(
+    ending: str,
+) -> None:
+    """After a failover it does lead, because writes that no running server has are given up."""
+    async with scene_of(2) as scene:
+        leader, follower, copy = await follower_on_a_copy(scene)
+        inbox = follower.driver._inbox
+        receive = inbox.receive
+        with patch.object(
+            inbox, "receive", lambda it: isinstance(it, AppendRequest) or receive(it)
+        ):
+            await leader.server.write(KvSet(key=b"announced"))
+            await reports(follower, "lacks entries that the leader has committed")
+            await scene.cluster.kill(leader)
+            await until(lambda: not follower.driver.leader_id)
+        failures = follower.driver.engine_health.failures
+        await until(lambda: follower.driver.engine_health.failures > failures + 3)
+        assert not follower.driver.is_leader
+        if ending == "failover":
+            copy.become(copy.copy("promoted", 2))
+        else:
+            scene.keys.append(b"announced")
+            scene.start(copy, leader)
+        await scene.write()
+
+
+@pytest.mark.slow
 async def test_no_server_fills_a_copy_that_only_it_uses() -> None:
     async with scene_of(2) as scene:
         copy = scene.database.copy("copy", 1)
@@ -176,6 +229,7 @@ async def test_no_server_fills_a_copy_that_only_it_uses() -> None:
         assert (log.end, log.epoch) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_writes", [1, 12], ids=["longer", "shorter"])
 async def test_a_diverged_server_answers_nothing_and_keeps_its_data(later_writes: int) -> None:
     async with scene_of(2) as scene:
@@ -202,6 +256,7 @@ async def test_a_diverged_server_answers_nothing_and_keeps_its_data(later_writes
         assert odd.driver.last_index == last_index
 
 
+@pytest.mark.slow
 async def test_a_diverged_server_is_found_after_the_log_was_trimmed() -> None:
     async with scene_of(2, SHORT_LOG) as scene:
         cluster = scene.cluster
@@ -226,6 +281,7 @@ async def test_a_diverged_server_is_found_after_the_log_was_trimmed() -> None:
             await odd.driver.take_over(force=True)
 
 
+@pytest.mark.slow
 async def test_a_former_primary_is_refused_but_a_rebuilt_database_is_not() -> None:
     async with scene_of(1) as scene:
         (server,), former = scene.cluster.members, scene.database
@@ -243,6 +299,7 @@ async def test_a_former_primary_is_refused_but_a_rebuilt_database_is_not() -> No
             await scene.write()
 
 
+@pytest.mark.slow
 async def test_a_leader_on_a_former_primary_learns_of_the_failover() -> None:
     async with scene_of(2) as scene:
         leader = await scene.cluster.leader()
@@ -253,6 +310,7 @@ async def test_a_leader_on_a_former_primary_learns_of_the_failover() -> None:
         )
 
 
+@pytest.mark.slow
 async def test_a_server_does_not_continue_a_log_that_has_lost_its_seal() -> None:
     async with scene_of() as scene:
         await scene.cluster.kill(late := await scene.cluster.follower())

@@ -207,7 +207,10 @@ class EngineCalls:
         try:
             if self._last[0] != index or self.history.is_in_doubt:
                 self._last = index, await self.history.compare(index)
+            announced = self._core.announced_index  # a later heartbeat may be newer than the read
             found = await self._engine.read(self._era.position_of(index) + 1)
+            if not found and announced > index:
+                raise self.history.outdated()
             for start in range(0, len(found), BATCH_ENTRIES):
                 batch = found[start : start + BATCH_ENTRIES]
                 await self._commit(records.decode_records(batch, self._last[1]), batch[-1])

@@ -68,11 +68,15 @@ class History:
         self._compared_at = 0  # `_doubts + _health.failures` at the last comparison
         self._spare = 0, 0  # (a generation of the log, the highest term to skip in it)
         self._is_refusing = False
+        self._generation = self.generations.highest
         self.stepped()
 
     # -- input from the loop -----------------------------------------------------------------
 
     def stepped(self) -> None:
+        if self._generation != self.generations.highest:
+            self._generation = self.generations.highest
+            self._core.failed_over()
         if self._core.is_diverged != self._is_refusing:
             self._is_refusing = self._core.is_diverged
             if self._is_refusing:
@@ -134,6 +138,12 @@ class History:
 
     def damaged(self, index: int) -> EngineUnavailable:
         return self._comparison.damaged(index)
+
+    def outdated(self) -> EngineUnavailable:
+        return self._engine.error(
+            f"the log at {self._engine.host} lacks entries that the leader has committed; all "
+            f"servers need settings for the same database; {MANUAL}"
+        )
 
     # -- comparing with the other servers ----------------------------------------------------
 
