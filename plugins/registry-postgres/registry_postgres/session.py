@@ -40,6 +40,19 @@ _HIDDEN = (
 )
 
 
+def _message(kind: bytes, body: bytes) -> bytes:
+    return kind + (len(body) + 4).to_bytes(4) + body
+
+
+#: Parse, Bind and Execute for an unnamed statement without parameters; see "Message Formats" in
+#: PostgreSQL's manual. No Sync follows, so the next statement runs in the same transaction.
+_LIMIT_LOCK_WAITS = (
+    _message(b"P", b"\0" + statements.POOLED_LOCK_LIMIT.encode() + bytes(3))
+    + _message(b"B", bytes(8))
+    + _message(b"E", bytes(5))
+)
+
+
 class Primary(msgspec.Struct, frozen=True):
     """A running PostgreSQL that accepts writes. After a restart it is another `Primary`."""
 
@@ -93,13 +106,25 @@ class Session:
             text = statement.format(schema=f'"{self._schema}"', guard=self._guard)
             # asyncpg sends the text of an unnamed statement with each call.
             name = "" if self.is_pooled else f"registry_{len(self._prepared)}"
+            self._limit_lock_waits()
             self._prepared[statement] = await self.connection.prepare(text, name=name)
         while True:
             # Retry a serialization failure, which has had no effect. It can occur behind a pooler,
             # where the role's isolation level applies.
             with suppress(asyncpg.SerializationError):
+                self._limit_lock_waits()
                 rows: list[Any] = await self._prepared[statement].fetch(*arguments)
                 return rows
+
+    def _limit_lock_waits(self) -> None:
+        """Behind a pooler, limit how long the statement that is sent next may wait for a lock.
+
+        asyncpg cannot send two statements at once, so this writes to its socket. It skips the
+        replies, since they have no rows. BEGIN and COMMIT would take two more round trips, and a
+        server that pauses between them would keep its locks.
+        """
+        if self.is_pooled and not self.connection.is_closed():
+            self.connection._transport.write(_LIMIT_LOCK_WAITS)
 
     async def missing_tables(self) -> list[str]:
         has_key = dict(

@@ -68,9 +68,14 @@ SET jit = off;
 #: SQL has no other way to raise an error.
 POOLED_GUARD = f"""(
 SELECT set_config('synchronous_commit', {_SYNCHRONOUS}, true) <> ''
-    AND set_config('lock_timeout', '10s', true) <> ''
     AND 1 / ({_STARTED_US} = {{started_us}})::int = 1
 )"""
+
+#: Precedes every statement that runs through a pooler, in the same transaction, and returns no row.
+#: A backend that waits for a lock does not notice that its client has gone, so each retry would
+#: leave one behind. The guard cannot set this limit, because PostgreSQL locks a statement's tables
+#: while it parses. The limit is shorter than the agent's own, so that our error comes first.
+POOLED_LOCK_LIMIT = "SELECT WHERE set_config('lock_timeout', '1500ms', true) = ''"
 
 BACKEND = f"""
 SELECT current_setting('transaction_read_only')::boolean, pg_backend_pid(), {_STARTED_US}

@@ -420,6 +420,44 @@ class TestBehindPgBouncer(LogEngineContract):
             assert await other.fetchrow(state) == before
             other.terminate()
 
+    @pytest.mark.parametrize("mode", ["session", "transaction", "statement"])
+    @pytest.mark.parametrize("command", ["VACUUM FULL", "REINDEX TABLE"])
+    async def test_calls_that_wait_for_maintenance_leave_no_backend(
+        self,
+        postgres: LocalPostgres,
+        opened: Open,
+        admin: asyncpg.Connection,
+        tmp_path: Path,
+        command: str,
+        mode: str,
+    ) -> None:
+        async def until_waiting(is_right: Callable[[int], bool]) -> None:
+            async with asyncio.timeout(5):
+                while not is_right(await admin.fetchval(waiting)):
+                    pass
+
+        waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted"
+        with LocalPgBouncer(tmp_path, postgres, mode, size=10) as pooler:
+            log = opened(url=pooler.url)
+            await log.append(await log.claim("a", 600), 1, [b"1"])
+            await log.read(1)
+            await admin.execute("BEGIN; SELECT * FROM registry_batches")
+            try:
+                script = f"{command} registry_batches"
+                maintenance = asyncio.gather(asyncio.to_thread(postgres.sql, script))
+                await until_blocked(admin)
+                for _ in range(2):  # on the connection that has run the statement, and on a new one
+                    read = asyncio.gather(log.read(1), return_exceptions=True)
+                    await until_waiting(lambda count: count > 1)
+                    read.cancel()
+                    await until_waiting(lambda count: count == 1)
+                with pytest.raises(RegistryError, match=r"lock timeout .*a long transaction"):
+                    await log.read(1)
+            finally:
+                await admin.execute("COMMIT")
+            await maintenance
+            assert await log.read(1) == [b"1"]
+
     async def test_a_standby_that_takes_the_place_of_the_primary_is_not_read(
         self, opened: Open, tmp_path: Path
     ) -> None:
