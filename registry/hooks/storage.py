@@ -74,6 +74,9 @@ class EngineDescription(msgspec.Struct, frozen=True, kw_only=True):
     generation: int = 0
     #: Ways in which this set-up can lose writes or fill up. Each is one sentence with the remedy.
     warnings: tuple[str, ...] = ()
+    #: Whether the engine will run out of space unless an operator acts on `warnings`.
+    #: `registry status` then shows them. It omits other warnings, whose risk may be accepted.
+    is_filling_up: bool = False
 
 
 class ExternalLog(Protocol):

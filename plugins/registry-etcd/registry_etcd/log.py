@@ -140,7 +140,8 @@ class EtcdLog:
         """
         warnings = await self._space.warnings()
         member = await self._client.member()
-        return EngineDescription(host=urlsplit(member.endpoint).netloc, warnings=warnings)
+        host = urlsplit(member.endpoint).netloc
+        return EngineDescription(host=host, warnings=warnings, is_filling_up=bool(warnings))
 
     async def close(self) -> None:
         try:

@@ -58,8 +58,6 @@ _REMEDIES = {
     "request is too large": "start etcd with a --max-request-bytes of 1.5 MiB or more",
 }
 
-_QUOTA_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes ([1-9][0-9.e+]*)$", re.MULTILINE)
-
 
 class EtcdError(RegistryError):
     """A call has failed. A write may have happened or not."""
@@ -70,10 +68,19 @@ class EtcdRefused(EtcdError):
 
 
 def read_quota_bytes(endpoint: str, settings: Settings) -> int:
-    """Return a member's quota, or 0 if it is unknown; blocks.
+    """Read a member's quota with `_read_metric`, its only source before etcd 3.6."""
+    return _read_metric(endpoint, settings, b"etcd_server_quota_backend_bytes")
 
-    The quota is read from `/metrics`, its only source before etcd 3.6. Raises `TimeoutError` if the
-    member is slow.
+
+def read_file_bytes(endpoint: str, settings: Settings) -> int:
+    """Read the size of a member's file with `_read_metric`, which needs no permission."""
+    return _read_metric(endpoint, settings, b"etcd_mvcc_db_total_size_in_bytes")
+
+
+def _read_metric(endpoint: str, settings: Settings, name: bytes) -> int:
+    """Return a value from a member's `/metrics`, or 0 if it is unknown; blocks.
+
+    Raises `TimeoutError` if the member is slow.
     """
     try:
         address = urlsplit(endpoint).netloc
@@ -85,7 +92,8 @@ def read_quota_bytes(endpoint: str, settings: Settings) -> int:
             connection = HTTPSConnection(address, timeout=1, context=context)
         with closing(connection):
             connection.request("GET", "/metrics")
-            if found := _QUOTA_METRIC.search(connection.getresponse().read(4 << 20)):
+            metrics = connection.getresponse().read(4 << 20)
+            if found := re.search(rb"\n%s ([1-9][0-9.e+]*)\n" % name, metrics):
                 return int(float(found[1]))
     except TimeoutError:
         raise

@@ -16,7 +16,7 @@ import msgspec
 
 from . import wire
 from .client import EtcdClient
-from .member import EtcdError, EtcdRefused, read_quota_bytes
+from .member import EtcdError, EtcdRefused, read_file_bytes, read_quota_bytes
 from .settings import Settings
 
 _DEFAULT_QUOTA_BYTES = 2 << 30
@@ -30,6 +30,9 @@ _WARNING_SHARE = 0.8
 #: cluster, that is one check every few seconds.
 _REVISIONS_PER_CHECK = 16
 _CHECK_TIMEOUT_S = 10.0
+
+#: Every etcd counts this revision as compacted, so a compaction up to it only tests the permission.
+_NO_REVISION = -1
 
 _SEE_README = 'see "Space" in the README of registry-etcd'
 
@@ -49,7 +52,7 @@ class Space:
         # The cached quota, and the connection over which it was read.
         self._quota: tuple[object, int] = (None, _DEFAULT_QUOTA_BYTES)
         self._checked_revision = 0
-        self._refusal = ""
+        self._permitted_on: object = None  # the connection over which etcd last allowed compactions
         self._task: asyncio.Task[None] | None = None
 
     def check_soon(self, revision: int) -> None:
@@ -60,19 +63,23 @@ class Space:
             self._task = asyncio.get_running_loop().create_task(self._check(), name="etcd-space")
 
     async def warnings(self) -> tuple[str, ...]:
-        try:
-            status, quota_bytes = await self._measure()
-        except EtcdRefused as error:
-            return (f"the size of etcd is unknown ({error}); {_SEE_README}",)
-        if status.file_bytes > quota_bytes * _WARNING_SHARE:
-            size, quota = (round(each / (1 << 20)) for each in (status.file_bytes, quota_bytes))
-            return (
+        """Return the reasons why etcd may run out of space."""
+        found = []
+        file_bytes = await self._file_bytes()
+        # Skip the quota if the size is unknown: two waits for /metrics would outlast the call.
+        if file_bytes and file_bytes > (quota_bytes := await self._quota_bytes()) * _WARNING_SHARE:
+            size, quota = (round(each / (1 << 20)) for each in (file_bytes, quota_bytes))
+            found.append(
                 f"etcd's file, with its free pages, takes {size} MiB of its quota of {quota} MiB; "
-                f"{_SEE_README}",
+                f"{_SEE_README}"
             )
-        if self._refusal:
-            return (f"etcd refuses to compact its history ({self._refusal}); {_SEE_README}",)
-        return ()
+        if self._settings.compact and await self._is_compaction_denied():
+            found.append(
+                "etcd refuses to compact its history for this user, so it may fill up: start etcd "
+                "with --auto-compaction-retention=5m, and set compact = false in "
+                f"plugins.settings.etcd; {_SEE_README}"
+            )
+        return tuple(found)
 
     async def close(self) -> None:
         if self._task is not None and self._task.cancel():
@@ -82,14 +89,17 @@ class Space:
         try:
             async with asyncio.timeout(_CHECK_TIMEOUT_S):
                 if revision := await self._move_mark():
-                    await self._compact(revision)
+                    await self._client.call("KV/Compact", wire.compaction(revision))
+        except EtcdRefused:
+            self._permitted_on = None  # so `warnings` asks again
         except (EtcdError, TimeoutError):
             pass  # the server's own calls report an outage, and the next check tries again
 
     async def _move_mark(self) -> int:
         """Record etcd's size and revision if needed. Returns the revision to compact to, or 0."""
         [found] = await self._client.read(wire.get(self._key))
-        status, quota_bytes = await self._measure()
+        status = await self._status()
+        quota_bytes = await self._quota_bytes()
         new = _Mark(status.revision, status.used_bytes)
         due = 0
         if found:
@@ -105,20 +115,35 @@ class Space:
         write = wire.put(self._key, msgspec.json.encode(new))
         return due if await self._client.write([is_unchanged], [write]) else 0
 
-    async def _compact(self, revision: int) -> None:
-        self._refusal = ""
-        try:
-            await self._client.call("KV/Compact", wire.compaction(revision))
-        except EtcdRefused as error:
-            if "has been compacted" not in str(error):
-                self._refusal = str(error)
+    async def _is_compaction_denied(self) -> bool:
+        """Ask etcd, unless it has allowed compactions before: etcd 3.4 logs each such question."""
+        member = await self._client.member()
+        if self._permitted_on is not member:
+            try:
+                await self._client.call("KV/Compact", wire.compaction(_NO_REVISION))
+            except EtcdRefused as error:
+                if "has been compacted" not in str(error):
+                    return "permission denied" in str(error)
+            self._permitted_on = member
+        return False
 
-    async def _measure(self) -> tuple[wire.Status, int]:
-        """Return the member's status and its quota, which changes only with a restart."""
-        status = wire.status(await self._client.call("Maintenance/Status", b""))
+    async def _status(self) -> wire.Status:
+        return wire.status(await self._client.call("Maintenance/Status", b""))
+
+    async def _file_bytes(self) -> int:
+        """Return the size of the member's file, or 0 if it is unknown."""
+        with suppress(EtcdRefused):  # a current etcd gives its status only to root
+            return (await self._status()).file_bytes
+        member = await self._client.member()
+        with suppress(TimeoutError):
+            return await asyncio.to_thread(read_file_bytes, member.endpoint, self._settings)
+        return 0
+
+    async def _quota_bytes(self) -> int:
+        """Return the member's quota, which changes only with a restart."""
         member = await self._client.member()
         if self._quota[0] is not member:
             with suppress(TimeoutError):  # the next call asks again
                 found = await asyncio.to_thread(read_quota_bytes, member.endpoint, self._settings)
                 self._quota = member, found or self._quota[1]
-        return status, self._quota[1]
+        return self._quota[1]

@@ -26,7 +26,15 @@ class LocalEtcd:
     Each member gets `arguments`; with `--cert-file=…` it serves TLS. Its log is `etcd-N.log`.
     """
 
-    def __init__(self, directory: Path, members: int = 1, *, arguments: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        members: int = 1,
+        *,
+        arguments: Sequence[str] = (),
+        program: str = "etcd",
+    ) -> None:
+        self._program = program
         self._directory = Path(directory)
         self._arguments = arguments
         scheme = "https" if any(each.startswith("--cert-file") for each in arguments) else "http"
@@ -118,7 +126,8 @@ class LocalEtcd:
             "listen-metrics-urls": f"http://127.0.0.1:{self._metrics_ports[member]}",
             "initial-cluster": ",".join(f"m{n}={url}" for n, url in enumerate(self._peers)),
         }
-        command = ["etcd", *(f"--{key}={value}" for key, value in flags.items()), *self._arguments]
+        options = (f"--{key}={value}" for key, value in flags.items())
+        command = [self._program, *options, *self._arguments]
         with self._log_path(member).open("ab") as log:
             self._processes[member] = subprocess.Popen(command, stdout=log, stderr=log)
 

@@ -121,7 +121,7 @@ def watch(key: bytes, stop: bytes) -> bytes:
 
 
 def compaction(revision: int) -> bytes:
-    return encode((1, revision))
+    return encode((1, revision % (1 << 64)))  # an int64, which may be negative
 
 
 def login(user: str, password: str) -> bytes:

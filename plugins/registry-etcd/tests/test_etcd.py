@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, aclosing, suppress
@@ -39,6 +40,8 @@ Opener = Callable[..., EtcdLog]
 
 #: Without this, the size that etcd reports lags behind the writes.
 COMMIT = "--backend-batch-limit=1"
+
+USER = {"user": "registry", "password": "sesame"}
 
 
 @pytest.fixture(scope="module")
@@ -279,34 +282,88 @@ async def test_a_late_quota_is_read_again(etcd: LocalEtcd, log_on: Opener) -> No
         assert [len((await log.describe()).warnings) for _ in range(3)] == [0, 1, 1]
 
 
+async def enable_authentication(etcd: LocalEtcd) -> None:
+    """Add the users root and registry, which has the permissions in the README."""
+    for name in (b"root", b"registry"):
+        await administer(etcd.settings, "Auth/UserAdd", name, b"sesame", b"")
+        await administer(etcd.settings, "Auth/RoleAdd", name)
+        await administer(etcd.settings, "Auth/UserGrantRole", name, name)
+    read_write = wire.encode((1, 2), (2, b"/registry-log/"), (3, b"/registry-log0"))
+    await administer(etcd.settings, "Auth/RoleGrantPermission", b"registry", read_write)
+    await administer(etcd.settings, "Auth/AuthEnable")
+
+
+@pytest.fixture
+def strict_etcd(tmp_path: Path) -> Iterator[LocalEtcd]:
+    """An etcd of 8 MiB that lets only root compact."""
+    if not (program := os.environ.get("REGISTRY_TEST_NEW_ETCD")):
+        pytest.skip("set REGISTRY_TEST_NEW_ETCD to the program of etcd 3.5.30 or later")
+    arguments = ["--quota-backend-bytes=8000000", "--bcrypt-cost=4", COMMIT]
+    with LocalEtcd(tmp_path / "_etcd", arguments=arguments, program=program) as etcd:
+        yield etcd
+
+
+async def test_a_refused_compaction_is_reported_before_etcd_grows(
+    strict_etcd: LocalEtcd, log_on: Opener
+) -> None:
+    await enable_authentication(strict_etcd)
+    first = await (log := log_on(strict_etcd, **USER)).put("item", b"")
+    await log.put("item", b"")
+    [warning] = (await log.describe()).warnings
+    assert "--auto-compaction-retention" in warning
+    root = strict_etcd.settings | USER | {"user": "root"}
+    await administer(root, "Auth/UserGrantRole", b"registry", b"root")
+    assert not (await log.describe()).warnings
+    await administer(root, "KV/Range", b"any", b"z", 1, first)  # asking has removed no history
+    await administer(root, "Auth/UserRevokeRole", b"registry", b"root")
+    while not (warnings := (await log.describe()).warnings):
+        await write_garbage(log, 1)
+    assert warnings == (warning,)
+
+
+async def test_the_user_of_the_readme_is_warned_only_of_a_full_etcd(
+    strict_etcd: LocalEtcd, log_on: Opener
+) -> None:
+    await enable_authentication(strict_etcd)
+    log = await begin(log_on(strict_etcd, **USER, compact=False))
+    assert not (await log.describe()).warnings
+    while not (warnings := (await log.describe()).warnings):
+        await write_garbage(log, 1)
+    assert "of its quota of 8 MiB" in warnings[0]
+
+
+@pytest.mark.parametrize("may_compact", [True, False])
+async def test_status_warns_if_etcd_refuses_the_compaction(
+    strict_etcd: LocalEtcd, tmp_path: Path, may_compact: bool
+) -> None:
+    await enable_authentication(strict_etcd)
+    with agent_on(strict_etcd.settings | USER | {"compact": may_compact}, tmp_path) as agent:
+        agent.run("kv", "put", "key", "value")
+        output = agent.run("status", status=3 if may_compact else 0)
+        assert ("etcd refuses to compact" in output) == may_compact
+
+
 async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
-    user = {"user": "registry", "password": "sesame"}
     with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
-        log = await begin(log_on(etcd, **user))
-        follower = log_on(etcd, **user)
-        for name in (b"root", b"registry"):
-            await administer(etcd.settings, "Auth/UserAdd", name, b"sesame", b"")
-            await administer(etcd.settings, "Auth/RoleAdd", name)
-            await administer(etcd.settings, "Auth/UserGrantRole", name, name)
-        read_write = wire.encode((1, 2), (2, b"/registry-log/"), (3, b"/registry-log0"))
-        await administer(etcd.settings, "Auth/RoleGrantPermission", b"registry", read_write)
-        await administer(etcd.settings, "Auth/AuthEnable")
+        log = await begin(log_on(etcd, **USER))
+        follower = log_on(etcd, **USER)
+        await enable_authentication(etcd)
         await log.append(1, 2, [b"2"])
         assert await follower.read(2) == [b"2"]
 
-        await administer(etcd.settings | user | {"user": "root"}, "Auth/AuthDisable")
+        await administer(etcd.settings | USER | {"user": "root"}, "Auth/AuthDisable")
         await administer(etcd.settings, "Auth/AuthEnable")  # all tokens are invalid now
         await follower.wait(1)
         await log.append(1, 3, [b"3"])
         await log.trim(2)
-        assert not (await log.describe()).warnings
+        assert not (await log_on(etcd, **USER, compact=False).describe()).warnings
         twice = etcd.settings["endpoints"] * 2  # probes have no token
-        assert await log_on(etcd, **user, endpoints=twice).read(3) == [b"3"]
+        assert await log_on(etcd, **USER, endpoints=twice).read(3) == [b"3"]
 
         for wrong, remedy in [
             ({}, "set user and password"),
-            (user | {"password": "sesame2"}, "correct user and password"),
-            (user | {"prefix": "/other/"}, "needs the permission readwrite"),
+            (USER | {"password": "sesame2"}, "correct user and password"),
+            (USER | {"prefix": "/other/"}, "needs the permission readwrite"),
         ]:
             with pytest.raises(EtcdError, match=remedy) as caught:
                 await log_on(etcd, **wrong).wait(0)
@@ -323,11 +380,15 @@ async def test_a_login_may_take_longer_than_a_call(tmp_path: Path, log_on: Opene
         assert await retried(lambda: asyncio.wait_for(log.read(1), 0.1)) == []
 
 
+def agent_on(settings: dict[str, Any], directory: Path) -> AgentProcess:
+    (directory / "etcd").symlink_to(Path(wire.__file__).parent)
+    config = {"log_engine": "etcd", "plugins": {"settings": {"etcd": settings}}}
+    arguments = ["-server", "-bootstrap", f"-plugin-dir={directory}"]
+    return AgentProcess(directory / "_agent", arguments=arguments, config=config)
+
+
 async def test_an_agent_keeps_its_log_in_etcd(etcd: LocalEtcd, tmp_path: Path) -> None:
-    (tmp_path / "etcd").symlink_to(Path(wire.__file__).parent)
-    config = {"log_engine": "etcd", "plugins": {"settings": {"etcd": etcd.settings}}}
-    arguments = ["-server", "-bootstrap", f"-plugin-dir={tmp_path}"]
-    with AgentProcess(tmp_path / "_agent", arguments=arguments, config=config) as agent:
+    with agent_on(etcd.settings, tmp_path) as agent:
         agent.run("kv", "put", "key", "a value to find")
         name = agent.client.get("/v1/operator/log").json()["Name"]
         assert agent.stop() == 0

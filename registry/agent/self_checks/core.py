@@ -62,6 +62,7 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
         agent_check(name="keys", run=partial(several_keys, server)),
         agent_check(name="leaders", run=partial(two_sides, server)),
         agent_check(name=LOG_ENGINE, run=log_engine),
+        agent_check(name="log-engine-space", run=partial(filling_engine, server)),
         agent_check(name="plugin-versions", run=plugin_versions),
         agent_check(name=RESTART, run=restart),
         agent_check(
@@ -123,6 +124,19 @@ async def disk(caller: Caller) -> list[Finding]:
         remedy="Free or add space for its data directory: a full disk stops a server.",
     )
     return [finding] if percent >= int(limit) else []
+
+
+async def filling_engine(server: Server, caller: Caller) -> list[Finding]:
+    description = server.driver.engine_health.description
+    return [
+        Finding(
+            severity="warning",
+            text=f"On {caller.agent.node_name}, the log engine warns: {each.rstrip('.')}.",
+            remedy="Act before the database is full, because all writes then fail.",
+        )
+        for each in description.warnings
+        if description.is_filling_up
+    ]
 
 
 async def frozen(server: Server, caller: Caller) -> list[Finding]:
