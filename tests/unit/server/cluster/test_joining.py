@@ -358,7 +358,8 @@ async def test_a_server_with_its_own_cluster_does_not_harm_another(
         await leader.server.write(KvSet(key=b"k", value=b"%d" % number))
         await asyncio.sleep(0.05)
     assert (leader.driver.is_leader, leader.driver.term) == (True, term)
-    assert alone.id not in leader.roles() and leader.id not in alone.roles()
+    assert alone.id not in leader.roles()
+    assert leader.id not in alone.roles()
     assert not running.done()
 
 
