@@ -15,7 +15,9 @@ def validate_own_state(machine: StateMachine, consensus: ClusterConsensus) -> No
     """
     if consensus.is_refusing:
         raise NotServing
-    # A new server replays the log from its beginning, and finds itself only near the end.
-    has_joined = any(each.id == consensus.server_id for each in consensus.configuration.servers)
+    # A new server replays the log from its beginning, and finds itself only near the end. Stored
+    # entries do not count, because after a restart it applies none of them without a leader.
+    applied = consensus.configuration_at(machine.applied_index)
+    has_joined = any(each.id == consensus.server_id for each in applied.servers)
     if machine.is_restoring or not (has_joined and cluster_identity(machine.reader).id):
         raise IncompleteState

@@ -463,6 +463,10 @@ class RaftDriver:
     def configuration(self) -> Configuration:
         return self._state.core.configuration
 
+    def configuration_at(self, index: int) -> Configuration:
+        """The configuration in effect after the stored entry at `index`."""
+        return self._log.configuration_at(index)
+
     @property
     def is_configuration_committed(self) -> bool:
         """Whether this server knows that the configuration in effect is committed."""
