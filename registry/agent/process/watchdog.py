@@ -26,6 +26,7 @@ from registry.errors import (
     Corrupt,
     DiskFull,
     DuplicateServer,
+    LeftOut,
     OtherFormat,
     PluginStoreError,
     RegistryError,
@@ -127,7 +128,7 @@ def _engine_reason(cause: PluginStoreError) -> str:
 def exit_reason(cause: Exception) -> str:
     """Return why the agent stops, and what an operator should do."""
     text = str(cause) or type(cause).__name__
-    if isinstance(cause, DiskFull | Corrupt | DuplicateServer | OtherFormat):
+    if isinstance(cause, DiskFull | Corrupt | DuplicateServer | LeftOut | OtherFormat):
         return text  # it already names the remedy
     if isinstance(cause, OSError) and not (cause.filename or cause.errno in _DISK_ERRORS):
         return f"{type(cause).__name__}: {text}: the traceback is in the log"

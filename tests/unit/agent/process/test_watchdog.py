@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from registry.agent.process.watchdog import exit_reason
-from registry.errors import DiskFull, DuplicateServer, RegistryError, StorageError
+from registry.errors import DiskFull, DuplicateServer, LeftOut, RegistryError, StorageError
 
 #: Code that hangs while a process exits.
 HANGING = {
@@ -97,3 +97,4 @@ def test_the_exit_reason_names_the_remedy(cause: Exception, output: str) -> None
 
 def test_a_copy_is_not_told_to_check_its_disk_and_start_again() -> None:
     assert exit_reason(DuplicateServer("a copy; empty it")) == "a copy; empty it"
+    assert exit_reason(LeftOut("choose a side")) == "choose a side"
