@@ -17,6 +17,8 @@ TAR_ERRORS: Final = (tarfile.TarError, OSError, EOFError, zlib.error, ValueError
 
 NO_ARCHIVE: Final = "the file is damaged or incomplete, or `snapshot save` did not write it"
 
+_GZIP_MAGIC: Final = b"\x1f\x8b"
+
 #: The members that describe the next member. `tarfile` reads them into memory, whatever their size.
 _EXTENDED_HEADERS: Final = (
     tarfile.XHDTYPE,
@@ -39,11 +41,11 @@ class _BoundedHeader(tarfile.TarInfo):
 @contextmanager
 def open_tar(file: IO[bytes]) -> Iterator[tarfile.TarFile]:
     """Open the archive in a file. The block must read all members, and may raise `TAR_ERRORS`."""
-    with (
-        gzip.GzipFile(fileobj=file, mode="rb") as plain,
-        tarfile.open(fileobj=plain, mode="r:", tarinfo=_BoundedHeader) as tar,
-    ):
-        yield tar
+    with gzip.GzipFile(fileobj=file, mode="rb") as plain:
+        if plain.peek(len(_GZIP_MAGIC)).startswith(_GZIP_MAGIC):  # as by `snapshot save - | gzip`
+            raise ValueError("the file was compressed twice: unpack it once with gunzip")
+        with tarfile.open(fileobj=plain, mode="r:", tarinfo=_BoundedHeader) as tar:
+            yield tar
         # `gzip` verifies its checksum and length only at the end of the file.
         if len(plain.read(READ_BYTES_MAX)) == READ_BYTES_MAX:
             raise ValueError("data follows the end of the archive")

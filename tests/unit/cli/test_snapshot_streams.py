@@ -40,6 +40,17 @@ def test_standard_output_gets_the_snapshot_and_nothing_else(
     assert b"Saved" not in (tmp_path / "a.snap").read_bytes()
 
 
+@pytest.mark.parametrize("verb", ["restore", "inspect", "decode"])
+def test_a_snapshot_that_was_compressed_again_is_not_called_damaged(
+    agent: AgentProcess, verb: str
+) -> None:
+    script = f"registry snapshot save - | gzip >a.gz; registry snapshot {verb} a.gz"
+    done = shell(agent.http_address, script)
+    assert done.returncode == 1
+    assert "compressed twice: unpack it once with gunzip" in done.stderr
+    assert not shell(agent.http_address, f"gunzip a.gz; registry snapshot {verb} a").returncode
+
+
 @pytest.mark.parametrize("name", ["-", "/dev/stdin"])
 @pytest.mark.parametrize(
     ("verb", "text"),
