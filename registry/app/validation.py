@@ -89,6 +89,12 @@ def validate_paths(
     findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
     findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins, *stored, *unprotected]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
+    # An agent starts in spite of these, so that an upgrade does not stop it.
+    errors.found += (
+        located(sources, ConfigError(each.reason, field=each.subject))
+        for each in loaded.key_findings
+        if each.verdict is Verdict.FAILS
+    )
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
         ErrorCollector([each for each in errors.found if not isinstance(each, MissingOnHost)]),

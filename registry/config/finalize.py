@@ -20,6 +20,7 @@ from registry.config.address_templates import Interface, expand, private_ipv4, p
 from registry.config.encryption import without_unusable_tls
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.features import without_disabled_features
+from registry.config.kv_versions import empty_settings
 from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.paths import with_absolute_paths
 from registry.config.rules import config_warnings, validate_config
@@ -80,6 +81,7 @@ def finalize(
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
+    warnings += empty_settings(config, values.get("kv_versions", {}))
     config = without_unusable_tls(config, warnings)
     config = without_disabled_features(config, values, warnings)
     try:

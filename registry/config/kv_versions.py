@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
+from msgspec.structs import asdict
+
+from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.values.kv_versions import PREFIXES_MAX
 from registry.values.text.durations import SECOND
@@ -38,3 +41,18 @@ def kv_versions_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
     ):
         if not is_valid:
             yield f"kv_versions.{name}", f"kv_versions.{name} must be {allowed}"
+
+
+def empty_settings(config: AgentConfig, written: Container[str]) -> Iterator[Finding]:
+    """Report each `written` key of the section that is empty or 0, and so counts as omitted.
+
+    Its author may believe that no history is kept. `validate` fails, while an agent only warns.
+    """
+    for field, value in asdict(config.kv_versions).items():
+        if (name := field.removesuffix("_ns")) in written and not value:
+            key = f"kv_versions.{name}"
+            text = (
+                f"{key} is ignored if it is empty or 0, so earlier values are still kept: leave it "
+                'out. To keep no history, set a prefix that no key has: prefixes = ["no-history/"]'
+            )
+            yield Finding(Verdict.FAILS, key, text)

@@ -12,14 +12,14 @@ class KvVersions(Struct, frozen=True):
     """
 
     #: Versions are kept for keys with these prefixes; "" matches all keys. Removing a prefix
-    #: deletes its versions. If the list is empty, the cluster keeps its current list, initially
+    #: deletes its versions. If omitted, the cluster keeps its current list, initially
     #: `["config/"]`.
     prefixes: tuple[str, ...] = ()
-    #: The most versions of one key. 0 keeps the cluster's current limit, initially 100.
+    #: The most versions of one key. If omitted, the cluster keeps its limit, initially 100.
     versions_max: int = 0
-    #: How long a version is kept after it was replaced. 0 keeps the cluster's current limit,
+    #: How long a version is kept after it was replaced. If omitted, the cluster keeps its limit,
     #: initially 90 days.
     age_max_ns: int = 0
-    #: The maximum total size of all replaced versions. Beyond it, the oldest are deleted. 0 keeps
-    #: the cluster's current limit, initially 64 MiB.
+    #: The maximum total size of all replaced versions. Beyond it, the oldest are deleted. If
+    #: omitted, the cluster keeps its limit, initially 64 MiB.
     bytes_max: int = 0

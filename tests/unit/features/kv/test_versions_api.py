@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import json
 from base64 import b64encode
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
+from registry.app.validation import validate_paths
+from registry.config.flags import AgentFlags
+from registry.config.loading import load_flags
 from registry.errors import ConfigError, Rejected
 from registry.features.kv.versions import rollback
 from registry.features.kv.versions.recording import PIECE
 from registry.features.kv.versions.restoring import RestoreKeys
 from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.state.txn import KvOperation
+from registry.testing.serving import builtin_plugins
 from support.access.guarded import AS_ROOT, Guarded, guarded_agent
 from support.agents.state import newest_replica
 
@@ -176,6 +182,31 @@ async def test_a_wrong_setting_is_refused(key: str, value: object) -> None:
     with pytest.raises(ConfigError, match=f"kv_versions.{key} must be"):
         async with guarded_agent(kv_versions={key: value}):
             pass
+
+
+@pytest.mark.parametrize(
+    "setting", [{"prefixes": []}, {"versions_max": 0}, {"age_max": "0s"}, {"bytes_max": 0}]
+)
+def test_validate_refuses_a_setting_that_only_seems_to_keep_no_history(
+    setting: dict[str, object], tmp_path: Path
+) -> None:
+    (file := tmp_path / "kv.json").write_text(json.dumps({"kv_versions": setting}))
+    (error,) = validate_paths([file]).errors.found
+    assert f"kv_versions.{next(iter(setting))}" in str(error)
+    assert 'prefixes = ["no-history/"]' in str(error)
+    flags = AgentFlags(values={"bind_addr": "127.0.0.1"}, paths=(str(file),), dev=True)
+    warnings = load_flags(flags, builtin_plugins()).warnings
+    assert sum("no-history/" in each for each in warnings) == 1
+    file.write_text(json.dumps({"kv_versions": {"prefixes": ["no-history/"]}}))
+    assert not validate_paths([file]).errors.found
+
+
+async def test_the_advised_prefix_keeps_no_history() -> None:
+    async with guarded_agent(kv_versions={"prefixes": ["no-history/"]}) as agent:
+        await agent.until("/v1/history/no-history/a", lambda it: it["Kept"])
+        for value in ("old-password", "new-password"):
+            await agent.http.put("/v1/kv/config/a", content=value, headers=AS_ROOT)
+        assert not (await agent.ok("GET history/config/a"))["Versions"]
 
 
 async def test_a_rollback_that_is_too_large_is_refused_but_its_folders_are_not(
