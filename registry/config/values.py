@@ -301,7 +301,7 @@ class HttpConfig(Struct, frozen=True):
     block_endpoints: Annotated[tuple[str, ...], flat("HTTPBlockEndpoints")] = ()
     #: Networks in CIDR form whose requests may write. Default: any.
     allow_write_http_from: Annotated[tuple[str, ...], flat("AllowWriteHTTPFrom")] = ()
-    #: More names in `Host` and `Origin` that an agent on a loopback address accepts; ".example.com"
+    #: More names in `Host` and `Origin` that a port on a loopback address accepts; ".example.com"
     #: includes all subdomains.
     allowed_hosts: Annotated[tuple[str, ...], RELOADS] = ()
     #: Headers to add to every response.

@@ -10,7 +10,7 @@ from typing import Final
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from registry.http.connections.exchange import SHORT_URL_BYTES, exchange_of
-from registry.http.dispatch.asgi import headers_of, send_whole
+from registry.http.dispatch.asgi import ON_LOOPBACK, headers_of, send_whole
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.runtime.pacing.step_queue import take_turn
 
@@ -29,7 +29,8 @@ class CacheMiddleware:
         path = scope["raw_path"]
         query = scope["query_string"]
         if scope["method"] == "GET" and len(path) + len(query) <= SHORT_URL_BYTES:
-            cached = self.pipeline.cached_response("GET", path, query, headers_of(scope))
+            headers = headers_of(scope)
+            cached = self.pipeline.cached_response("GET", path, query, headers, scope[ON_LOOPBACK])
             if cached is not None:
                 return send_whole(cached, scope, send)
         return self.app(scope, receive, send)

@@ -163,7 +163,7 @@ class HttpServer:
         context = self._tls_context() if listener.tls else None
         sock = self._sockets.pop(listener, None) or open_socket(listener, config.unix_sockets)
         try:
-            self._servers.append(self._listener(sock, context))
+            self._servers.append(self._listener(sock, context, listener.is_on_loopback))
         except BaseException:
             sock.close()
             raise
@@ -175,9 +175,11 @@ class HttpServer:
             name = format_address(name[:2])
         logger.info("Started HTTP server: address=%s tls=%s", name, str(listener.tls).lower())
 
-    def _listener(self, sock: socket.socket, context: ssl.SSLContext | None) -> Listener:
+    def _listener(
+        self, sock: socket.socket, context: ssl.SSLContext | None, is_on_loopback: bool
+    ) -> Listener:
         def make(accepted: Accepted) -> LimitedProtocol:
-            return self._protocol(accepted, self._admission(accepted))
+            return self._protocol(accepted, self._admission(accepted), is_on_loopback)
 
         verdict = partial(verdict_of, self.request_pipeline, self.limit)
         return Listener(

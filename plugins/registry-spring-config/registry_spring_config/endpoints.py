@@ -45,7 +45,6 @@ _FORMATS: Final = {"yml": "yaml", "yaml": "yaml", "properties": "properties", "j
 #: scripts in the web UI's origin.
 _HEADERS: Final = {
     "Cache-Control": "no-store",
-    "X-Content-Type-Options": "nosniff",
     "Content-Security-Policy": "sandbox",
 }
 

@@ -39,6 +39,13 @@ class ListenAddress(msgspec.Struct, frozen=True):
     port: int = 0
     tls: bool = False
 
+    @property
+    def is_on_loopback(self) -> bool:
+        try:
+            return ipaddress.ip_address(self.address).is_loopback
+        except ValueError:  # a unix socket
+            return False
+
 
 def configured_listeners(
     config: AgentConfig, kinds: Iterable[str] = ("http", "https")

@@ -115,7 +115,6 @@ async def _render(request: ApiRequest, shown: PanelObject, panel: IsolatedPanel)
 def _html_response(html: str, policy: str, status: int = 200) -> ApiResponse:
     headers = [
         ("Content-Security-Policy", policy),
-        ("X-Content-Type-Options", "nosniff"),
         ("Referrer-Policy", "no-referrer"),
         ("Cache-Control", "no-store"),
     ]

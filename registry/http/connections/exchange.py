@@ -14,6 +14,7 @@ from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
 from registry.http.api import ApiResponse, HeaderName, decode_path
 from registry.http.connections.admission import Admission
+from registry.http.connections.heads import NOSNIFF
 from registry.http.connections.output import TLS_SLICE_BYTES, Output
 from registry.http.dispatch.asgi import EXTENSION
 from registry.runtime.pacing.step_queue import take_turn
@@ -118,6 +119,8 @@ class Exchange(msgspec.Struct, eq=False):
             cycle.keep_alive = False
         if not cycle.keep_alive and _CLOSE not in headers:
             headers.append(_CLOSE)
+        if NOSNIFF not in headers:
+            headers.append(NOSNIFF)
         headers.append((_DATE, http_date(time.time() // 1)))
         if cycle.scope["http_version"] != "1.1" and b"content-length" not in dict(headers):
             cycle.chunked_encoding = False  # uvicorn would send chunks, which HTTP/1.0 lacks

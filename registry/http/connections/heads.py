@@ -4,25 +4,39 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from typing import Final
 
 import httptools
 
-from registry.http.api import HttpError
+from registry.http.api import Head, HeaderName, HttpError
 from registry.http.dispatch.host_header import host_of
 from registry.http.responses.formatting import STATUS_LINES
 from registry.values.sizes import limits
 
 Headers = list[tuple[bytes, bytes]]
 
+#: Every response has this header. Without it, a page of any site could include a response as a
+#: script, and so learn its values: TOML and `.env` files are often valid JavaScript.
+#: Source: https://fetch.spec.whatwg.org/#x-content-type-options-header
+NOSNIFF: Final = HeaderName("X-Content-Type-Options"), b"nosniff"
+
+
+def closing_response(status: int, head: Head, body: bytes) -> bytes:
+    """Return the bytes of a response that bypasses uvicorn, and ends its connection."""
+    headers = dict.fromkeys((*head, NOSNIFF))
+    lines = b"".join(b"\r%b %b" % (name.as_spelled, value) for name, value in headers)
+    return b"%b%b\r\nConnection: close\r\n\r\n%b" % (STATUS_LINES[status], lines, body)
+
 
 def last_response(status: int, text: str) -> bytes:
     """Return an error response that ends its connection."""
-    retry = "Retry-After: 1\r\n" if status == 429 else ""
-    response = (
-        f"\r\nContent-Type: text/plain; charset=utf-8\r\n{retry}"
-        f"Content-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}"
+    body = text.encode()
+    head = (
+        (HeaderName("Content-Type"), b"text/plain; charset=utf-8"),
+        *([(HeaderName("Retry-After"), b"1")] if status == 429 else []),
+        (HeaderName("Content-Length"), b"%d" % len(body)),
     )
-    return STATUS_LINES[status] + response.encode()
+    return closing_response(status, head, body)
 
 
 def rejection_of(error: Exception) -> tuple[int, str]:

@@ -32,6 +32,7 @@ from registry.http.connections.memory import (
 )
 from registry.http.connections.output import Output
 from registry.http.connections.unparsed import Unparsed
+from registry.http.dispatch.asgi import ON_LOOPBACK
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.step_queue import call_in_turn
 from registry.runtime.shares import current_caller
@@ -68,6 +69,7 @@ class LimitedProtocol(HttpToolsProtocol):
         memory: ClientMemory,
         accepted: Accepted,
         admission: Admission,
+        is_on_loopback: bool,
     ) -> None:
         super().__init__(config, state, {}, asyncio.get_running_loop())
         # A URL may contain a token. `Config(access_log=False)` would only empty a global logger,
@@ -79,6 +81,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._deadlines = deadlines
         self._head_limit = head_limit
         self._peer = accepted.peer
+        self._is_on_loopback = is_on_loopback
         self._memory = ConnectionMemory(memory, accepted.caller)
         #: Each request runs in a copy of this context, so that it inherits no context variables.
         self._context = copy_context()
@@ -259,6 +262,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self.cycle = cast("Any", None)  # bypass uvicorn's queue, which has no limit
         super().on_headers_complete()
         self.scope["raw_path"], self.scope["query_string"] = heads.split_target(target)
+        cast("Any", self.scope)[ON_LOOPBACK] = self._is_on_loopback
         object_bytes = object_bytes_of(target, len(self.headers), self._head_bytes)
         self.headers = []  # a trailer must not become a header (RFC 9110, 6.5.1)
         cycle = self.cycle

@@ -14,11 +14,9 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from registry.http.api import Head
 from registry.http.connections.admission import VITAL, ConnectionLimit, flow_of, urgency_of
-from registry.http.connections.heads import last_response
+from registry.http.connections.heads import closing_response, last_response
 from registry.http.dispatch.pipeline import RequestPipeline
-from registry.http.responses.formatting import STATUS_LINES
 from registry.runtime.fair_queue import Flow
 from registry.runtime.listener import Verdict
 from registry.runtime.shares import CallerPath, Urgency
@@ -33,6 +31,8 @@ _HEADER: Final = re.compile(
 
 _VITAL: Final = "|".join(VITAL).encode()
 _AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
+
+_encoded = lru_cache(maxsize=1)(closing_response)
 
 
 def area_of(packet: bytes) -> bytes | None:
@@ -62,12 +62,6 @@ def verdict_of(
         return None
     refusal = pipeline.waited_too_long
     return flow, _encoded(refusal.status, refusal.head, refusal.body)
-
-
-@lru_cache(maxsize=1)
-def _encoded(status: int, head: Head, body: bytes) -> bytes:
-    lines = b"".join(b"\r%b %b" % (name.as_spelled, value) for name, value in head)
-    return b"%b%b\r\nConnection: close\r\n\r\n%b" % (STATUS_LINES[status], lines, body)
 
 
 def _classify(

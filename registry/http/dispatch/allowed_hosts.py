@@ -1,6 +1,6 @@
-"""Protects an agent that serves only its own machine from malicious web pages.
+"""Protects the listeners on loopback addresses from malicious web pages.
 
-An agent on a loopback address trusts all programs on its machine. One of them is the browser, which
+A listener on such an address trusts all programs on its machine. One of them is the browser, which
 runs the pages of other people. Such a page can reach the agent in two ways:
 
 - It sends a request to `127.0.0.1`. The browser then adds the page's own address as `Origin`.
@@ -12,7 +12,7 @@ So the agent checks both headers. An attacker cannot rebind an IP address, a nam
 in public DNS, or a name that `/etc/hosts` of this machine defines. (A malicious resolver in the
 local network could return any name; the agent does not defend against that.) All other names must
 be in `http_config.allowed_hosts`. Requests over unix sockets are not checked, nor are requests to
-agents that also serve other machines.
+listeners that also serve other machines.
 
 A program may read with any `Host`, because reverse proxies pass on the names that their clients
 use. A browser may not.
@@ -70,7 +70,7 @@ class AllowedHosts:
 
     def __init__(self, config: AgentConfig) -> None:
         allowed = [host.lower().rstrip(".") for host in config.http_config.allowed_hosts]
-        self._is_on = config.has_local_api and "*" not in allowed
+        self._is_on = "*" not in allowed
         self._names = frozenset([*allowed, socket.gethostname().lower()])
         domains = (*_PRIVATE_DOMAINS, config.domain, config.alt_domain)
         self._endings = (
@@ -81,17 +81,17 @@ class AllowedHosts:
         #: Accepted values of `Host`. A request with one of them and no `Origin` is always valid.
         self._known: set[str] = {""}  # HTTP/1.0 allows a missing Host; browsers always send one
 
-    def is_known(self, headers: Mapping[str, str]) -> bool:
-        """A fast test of whether these headers are acceptable. If false, call `validate`."""
-        return not self._is_on or (headers.get("host") in self._known and "origin" not in headers)
+    def is_known(self, headers: Mapping[str, str], is_on_loopback: bool) -> bool:
+        """A fast test of whether these headers are acceptable. If false, call `validate`.
 
-    async def validate(self, method: str, headers: Mapping[str, str], client: str) -> None:
-        """Raise `HttpError` 403 if a malicious web page may have sent the request.
-
-        `client` is the client's IP address, or "" on a unix socket.
+        `is_on_loopback` says whether the request's listener has a loopback address.
         """
-        if not client:
-            return
+        if not (is_on_loopback and self._is_on):
+            return True
+        return headers.get("host") in self._known and "origin" not in headers
+
+    async def validate(self, method: str, headers: Mapping[str, str]) -> None:
+        """Raise `HttpError` 403 if a malicious web page may have sent the request."""
         host = headers.get("host", "")
         writes = method not in READING
         if host not in self._known and not await self._is_ours(host):

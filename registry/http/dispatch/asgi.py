@@ -16,6 +16,9 @@ from registry.http.dispatch.routing import Match
 #: The name of the scope's extension that holds the request's `Accounting`.
 EXTENSION: Final = "registry.exchange"
 
+#: The scope's key that says whether the request's listener has a loopback address.
+ON_LOOPBACK: Final = "registry.on_loopback"
+
 
 class Accounting(Protocol):
     """Counts a request against the server's limits on load and memory."""
@@ -54,6 +57,7 @@ async def respond(
         receive,
         match,
         scope["client"] or ("", 0),
+        is_on_loopback=scope[ON_LOOPBACK],
     )
     response = await pipeline.respond(incoming)
     accounting: Accounting = scope["extensions"][EXTENSION]

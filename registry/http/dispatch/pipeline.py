@@ -113,6 +113,8 @@ class IncomingRequest(msgspec.Struct, frozen=True):
     #: Set for requests that a plugin relays; see `registry.plugin_api.RelayedRequest`.
     is_relayed: bool = False
     is_from_agent: bool = False
+    #: Whether the request's listener has a loopback address; see `AllowedHosts`.
+    is_on_loopback: bool = False
 
     def default_token(self, tokens: AgentTokens) -> str:
         """Return the token that counts if the client has sent none."""
@@ -260,7 +262,12 @@ class RequestPipeline:
             await interceptor.close()
 
     def cached_response(
-        self, method: str, raw_path: bytes, query: bytes, headers: Mapping[str, str]
+        self,
+        method: str,
+        raw_path: bytes,
+        query: bytes,
+        headers: Mapping[str, str],
+        is_on_loopback: bool,
     ) -> ApiResponse | None:
         """Return the finished response from the cache, or None if the request needs `respond`."""
         if (cache := self._response_cache) is None or method != "GET":
@@ -274,7 +281,7 @@ class RequestPipeline:
         # Cache keys never contain `index` or `wait`, so a blocking read finds nothing.
         if (key := cache_key(raw_path, query, token, headers)) not in cache.keys:
             return None
-        if self._interceptors or not self._allowed_hosts.is_known(headers):
+        if self._interceptors or not self._allowed_hosts.is_known(headers, is_on_loopback):
             return None
         if not TARGET_HEADERS.isdisjoint(headers) or logger.isEnabledFor(logging.DEBUG):
             return None
@@ -400,7 +407,7 @@ class RequestPipeline:
             is_stale = STALE.name in query.names and method == "GET"
             token = token or incoming.default_token(agent.acl.tokens)
             caller = Caller.of(agent, token, accepts_stale=is_stale)
-        is_known_host = self._allowed_hosts.is_known(headers)
+        is_known_host = self._allowed_hosts.is_known(headers, incoming.is_on_loopback)
         blocked = self._blocked
         responder = self._responder
         if blocked and incoming.is_from_agent:
@@ -429,7 +436,7 @@ class RequestPipeline:
         )
         try:
             if not is_known_host:
-                await self._allowed_hosts.validate(method, headers, incoming.client[0])
+                await self._allowed_hosts.validate(method, headers)
             if method == "POST":
                 self._allowed_hosts.validate_post(headers)
             if request.subjects is not None:

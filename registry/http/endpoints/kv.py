@@ -128,10 +128,7 @@ _VALUE_LIMIT_HELP = "https://www.consul.io/docs/agent/options.html#kv_max_value_
 
 #: Headers for `?raw`. They stop browsers from running a stored value as a web page, which would
 #: have the same origin as the UI. (Consul instead guesses the content type from the value.)
-RAW_HEADERS = [
-    ("X-Content-Type-Options", "nosniff"),
-    ("Content-Security-Policy", "sandbox"),
-]
+RAW_HEADERS = [("Content-Security-Policy", "sandbox")]
 
 
 class _EntryObject(ApiObject, frozen=True, gc=False):

@@ -36,7 +36,7 @@ async def _compare(pipeline: RequestPipeline, incoming: IncomingRequest, log: Te
     plain._response_cache, plain._responder = None, ReadResponder(None).respond
     index = source.machine.applied_index
     expected = _bytes_of(await _respond(plain, incoming))
-    request = incoming.method, incoming.raw_path, incoming.query, incoming.headers
+    request = incoming.method, incoming.raw_path, incoming.query, incoming.headers, True
     for _ in range(3):
         for response in _cached_response(pipeline, *request), await _respond(pipeline, incoming):
             if isinstance(response, ApiResponse) and source.machine.applied_index == index:

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from registry.agent.process.listening import ListenAddress, open_socket
 from registry.config.values import AgentConfig, HttpConfig
 from registry.http.dispatch import allowed_hosts
+from registry.http.server import HttpServer
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
+from registry.testing.serving import make_facade
 
 pytest_plugins = ["registry.testing.pytest_plugin"]
 
@@ -97,18 +103,55 @@ async def test_reads(serve: Any, headers: dict[str, str], expected: int) -> None
     assert await status(serve, "GET", headers, AgentConfig()) == expected
 
 
-@pytest.mark.parametrize(
-    "config",
-    [
-        AgentConfig(client_addr="0.0.0.0"),
-        AgentConfig(client_addr="127.0.0.1 10.0.0.1"),
-        AgentConfig(http_config=HttpConfig(allowed_hosts=("*",))),
-    ],
-    ids=["every address", "one other address", "any name"],
-)
-async def test_agents_that_do_not_check_hosts(serve: Any, config: AgentConfig) -> None:
+async def test_any_name_can_be_allowed(serve: Any) -> None:
+    config = AgentConfig(http_config=HttpConfig(allowed_hosts=("*",)))
     headers = {"Host": "evil.example", "Origin": "http://evil.example"}
     assert await status(serve, "PUT", headers, config) == 200
+
+
+@pytest.mark.parametrize("network_address", ["0.0.0.0", "10.0.0.1"])
+async def test_only_the_listener_on_loopback_checks_hosts(network_address: str) -> None:
+    """The other listener gets a socket on loopback too, because tests use no network."""
+    config = AgentConfig(client_addr=f"127.0.0.1 {network_address}")
+    assert not config.restricts_writers
+    listeners = [ListenAddress("127.0.0.1"), ListenAddress(network_address)]
+    sockets = {listeners[1]: open_socket(listeners[0], config.unix_sockets)}
+    facade = make_facade(config=config, local=SimpleNamespace(services={}, checks={}))
+    server = HttpServer(facade, listeners=listeners, sockets=sockets)
+    await server.start()
+    try:
+        rebound = {"Host": "evil.example", **BROWSER}
+        for address, expected in zip(reversed(server.addresses), (200, 403), strict=True):
+            async with plain_client(f"http://127.0.0.1:{address[1]}") as session:
+                for method in ("PUT", "GET", "GET"):  # the last read may come from the cache
+                    answer = await session.request(method, "/v1/kv/a", headers=rebound)
+                    assert answer.status_code == expected
+    finally:
+        await server.stop()
+
+
+@pytest.mark.parametrize(
+    "request_head",
+    [
+        "GET /v1/agent/checks HTTP/1.1\r\nHost: a",
+        "GET /v1/kv/a?raw HTTP/1.1\r\nHost: a",
+        "GET /unknown HTTP/1.1\r\nHost: a",
+        "GET //v1/agent/checks HTTP/1.1\r\nHost: a",
+        "OPTIONS /v1/kv/a HTTP/1.1\r\nHost: a",
+        "GET /v1/kv/a HTTP/1.1",
+        "nonsense",
+    ],
+)
+@pytest.mark.parametrize("configured", [{}, {"X-Content-Type-Options": "nosniff"}])
+async def test_no_response_can_run_as_the_script_of_another_site(
+    serve: Any, request_head: str, configured: dict[str, str]
+) -> None:
+    server = await serve(config=AgentConfig(http_config=HttpConfig(response_headers=configured)))
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    with closing(writer):
+        writer.write(f"{request_head}\r\n\r\n".encode())
+        head = await reader.readuntil(b"\r\n\r\n")
+    assert head.count(b"\r\nX-Content-Type-Options: nosniff\r\n") == 1
 
 
 async def test_an_origin_allowed_by_cors_may_write(serve: Any) -> None:

@@ -52,7 +52,6 @@ async def test_a_raw_value_cannot_act_as_a_web_page(api: Handlers) -> None:
     response = await api.request("GET", "/v1/kv/page?raw")
     assert response.body == b"<html><script>"
     assert header(response, "Content-Type") == "text/plain; charset=utf-8"
-    assert header(response, "X-Content-Type-Options") == "nosniff"
     assert header(response, "Content-Security-Policy") == "sandbox"
 
 
