@@ -26,6 +26,7 @@ UNHEALTHY = "unhealthy"
 UNKNOWN = "unknown"
 UNREACHABLE = "unreachable"
 RESTARTING = "restarting"
+REPLACED = "replaced"
 
 
 class ServerState(Fact, frozen=True):
@@ -34,7 +35,7 @@ class ServerState(Fact, frozen=True):
     `status` is the gossip status, "unhealthy" if autopilot says so of a live server, "missing" if
     gossip does not list the server, or "unknown" if the token may not read it. A server that
     gossip lists as alive, but that does not answer, is "unreachable" or "restarting" (if it has
-    announced that).
+    announced that). It is "replaced" if a server with another id runs at its address.
     """
 
     name: str
@@ -82,14 +83,19 @@ def read_servers(reader: Reader, histories: Histories) -> list[ServerState]:
     is_gossip_blocked = reader.leader and (
         STATUS_NAMES[of_leader.status] == "failed" if of_leader else not answer.incomplete
     )
-    silent = () if reader.failure else _read_silent(reader)
+    peers = _read_peers(reader, members)
+    live = {_address(each) for each in members if STATUS_NAMES[each.status] == ALIVE}
+    replaced = {each.address for each in peers if each.id and each.id not in by_id} & live
+    silent = set(() if reader.failure else _read_silent(reader)) - replaced
     found = []
-    for peer in _read_peers(reader, members):
+    for peer in peers:
         member = by_id.get(peer.id) if peer.id else by_address.get(peer.address)
         if member is None:
             name = peer.node.replace("(unknown)", "")
             address = peer.address
-            status = UNKNOWN if answer.incomplete else "missing"
+            status = (
+                REPLACED if address in replaced else UNKNOWN if answer.incomplete else "missing"
+            )
         else:
             name = member.name
             address = _address(member)

@@ -18,6 +18,7 @@ from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
 from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import (
+    REPLACED,
     RESTARTING,
     UNHEALTHY,
     UNKNOWN,
@@ -184,7 +185,13 @@ def _read_findings(reader: Reader) -> list[Finding]:
 def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str]:
     problems = [f"No server answers this agent: {reader.failure}."] if reader.failure else []
     missing = [each for each in servers if each.is_missing]
-    if down := ", ".join(it.title for it in missing if it.status not in (UNREACHABLE, RESTARTING)):
+    if replaced := ", ".join(each.address for each in missing if each.status == REPLACED):
+        problems.append(
+            f"A new server runs at {replaced}. Autopilot removes the former entry, unless "
+            "cleanup_dead_servers is off: then use `registry operator raft remove-peer -id`."
+        )
+    others = (UNREACHABLE, RESTARTING, REPLACED)
+    if down := ", ".join(each.title for each in missing if each.status not in others):
         problems.append(f"Start {down} again, with the same data directory.")
     if silent := ", ".join(each.title for each in missing if each.status == UNREACHABLE):
         problems.append(
@@ -192,7 +199,7 @@ def _server_problems(reader: Reader, servers: Sequence[ServerState]) -> list[str
             "directory. If it runs, check its host and the network."
         )
     if not reader.leader:
-        if down or silent:
+        if down or silent or replaced:
             problems.append(
                 'If a majority cannot return, see "Lost quorum" in `registry docs operations`.'
             )

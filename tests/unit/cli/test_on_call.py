@@ -424,6 +424,17 @@ def test_gossip_does_not_speak_for_servers_that_do_not_answer(
     assert json.loads(cli("status", "-format=json").out)["Servers"][0]["Status"] == state
 
 
+def test_the_former_entry_of_an_emptied_server_is_not_to_be_started() -> None:
+    tags = {"role": "consul", "port": "8300", "id": "new"}
+    member = {"Name": "a", "Addr": "10.0.0.1", "Port": 8301, "Status": 1, "Tags": tags}
+    peers = [{"ID": each, "Address": "10.0.0.1:8300"} for each in ("former", "new")]
+    reader = Mock(leader="", failure="", is_cut_off=False)
+    reader.get.return_value = Mock(json=lambda: [member], incomplete=False)
+    reader.optional.return_value = {"Servers": peers}
+    reader.part.return_value = {"Silent": ["10.0.0.1:8300"]}  # the former id does not answer
+    assert [each.status for each in read_servers(reader, {})] == ["replaced", "alive"]
+
+
 def test_an_agent_that_knows_no_server_does_not_blame_only_the_token(
     cli: RunCommand, stub: Stub
 ) -> None:
