@@ -5,6 +5,7 @@ The functions run in the sandbox, and only there import parsers.
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -34,6 +35,7 @@ ERRORS_MAX: Final = 10
 #: Instances report their active profiles. At most this many distinct sets of profiles are compared
 #: for one application; the configuration of any further set is assumed to have changed.
 REPORTED_MAX: Final = 64
+_LIST_INDEX: Final = re.compile(r"\[\d+\]")
 
 _EXEMPTION_ENDS: Final = (
     "with its first new files since the upgrade, a program can no longer fetch these by name: {}. "
@@ -342,30 +344,27 @@ def differs(case: Case) -> bool:
     )
 
 
-def rolled_back(earlier: Case | None, later: Case) -> tuple[list[str], list[str]]:
-    """Return the settings where the later files keep, or may keep, a change of the earlier ones.
+def rolled_back(earlier: Case | None, later: Case) -> list[str]:
+    """Return the settings and whole files where the later files keep a change of the earlier ones.
 
-    Both cases begin at the served files. An edited list or whole file may keep the change. Without
-    the earlier files, any difference may.
+    Both cases begin at the served files. Without the earlier files, every difference counts.
     """
     first, second = _Merger(earlier or later), _Merger(later)
-    kept, uncertain = set[str](), set[str]()
+    kept = set[str]()
     for profiles in later.reported or {*_used_profiles(later), *_used_profiles(earlier or later)}:
-        served, new = (second.result(it, profiles).values() for it in (later.old, later.new))
-        bad = first.result(earlier.new, profiles).values() if earlier else {}
-        for name in (each for each in served | new if served.get(each) != new.get(each)):
-            values = served.get(name), bad.get(name), new.get(name)
-            if earlier and values[1] == values[2]:
-                kept.add(name.lstrip("\0"))
-            elif not earlier or (values[0] != values[1] and _has_parts(name, values)):
-                uncertain.add(name.lstrip("\0"))
-    return sorted(kept), sorted(uncertain)
+        served, new = (_joined(second.result(it, profiles)) for it in (later.old, later.new))
+        bad = _joined(first.result(earlier.new, profiles)) if earlier else new
+        kept.update(it for it in served | new if served.get(it) != new.get(it) == bad.get(it))
+    return sorted({each.lstrip("\0") for each in kept})
 
 
-def _has_parts(name: str, values: Iterable[object]) -> bool:
-    """Whether this entry of `_Result.values` is a whole file, a list, or an item of a list."""
-    is_list = any(isinstance(each, bytes) and each.startswith(b"[") for each in values)
-    return is_list or name.startswith("\0") or "[" in name
+def _joined(result: _Result) -> dict[str, dict[str, object]]:
+    """Group the values by setting, so that `a[0]` and `a[1]` of a properties file are one list."""
+    found: dict[str, dict[str, object]] = {}
+    for name, value in result.values().items():
+        setting = name if name.startswith("\0") else _LIST_INDEX.split(name)[0]
+        found.setdefault(setting, {})[name] = value
+    return found
 
 
 def _used_profiles(case: Case) -> Iterable[Profiles]:

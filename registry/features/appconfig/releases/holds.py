@@ -114,8 +114,8 @@ async def resumption_refusal(attempt: Attempt) -> str:
     advice = f"Correct or revert that first. Only if the value is right after all, run {command}"
     if not remaining.unchanged:
         advice = (
-            "The servers cannot tell whether an edit corrects a list, a whole file, or a release "
-            f"that is no longer stored. If it is corrected, run {command}"
+            "The servers cannot compare them with every rolled-back release, for example after a "
+            f"purge. If the mistake is corrected, run {command}"
         )
     return f"{hold_text(app, held_by)}. The new files {fact}. {advice}"
 

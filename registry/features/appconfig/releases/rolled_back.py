@@ -33,8 +33,7 @@ class Remaining(NamedTuple):
     """The names of the settings and whole files that count as rolled back."""
 
     unchanged: list[str]  # they have exactly a rolled-back value
-    #: Edited lists and whole files, or all differences if the rolled-back files are not stored.
-    uncertain: list[str]
+    uncertain: list[str]  # all differences, if some rolled-back files are no longer stored
 
     def __bool__(self) -> bool:
         return bool(self.unchanged or self.uncertain)
@@ -54,9 +53,8 @@ async def remaining_in(attempt: Attempt, draft: AppDraft, files: Content) -> Rem
         earlier = None
         if each.files:
             earlier = await attempt.read(attempt.draft.case, draft.app, served, Revision(each))
-        same, edited = await in_sandbox(attempt.tenant, comparing.rolled_back, earlier, later)
-        unchanged.update(same)
-        uncertain.update(edited)
+        names = await in_sandbox(attempt.tenant, comparing.rolled_back, earlier, later)
+        (unchanged if earlier else uncertain).update(names)
     return Remaining(sorted(unchanged), sorted(uncertain - unchanged))
 
 

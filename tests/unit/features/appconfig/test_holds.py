@@ -43,7 +43,8 @@ async def roll_back(agent: Guarded, *versions: dict[str, str]) -> None:
         (["a: 1", "a: 2", "a: 3"], "a: 2", "a"),
         (["a: 1\nb: 1", "a: 1"], "a: 2", "b"),
         (["a: 1", "a: 1\nb: 1"], "a: 2\nb: 1", "b"),
-        (["a: [1]", "a: [1, 2]"], "a: [1, 2, 3]", "a"),
+        (["a: [1]", "a: [1, 2]"], "a: [1, 2, 3]", ""),
+        (["a: [1]", "a: [1, 2]"], "a: [1, 2]\nb: 1", "a"),
         (["a: [1]", "a: [1, 2]"], "a: [1]\nb: 1", ""),
         (["a: 1\nb: [1]", "a: 2\nb: [1]"], "a: 1\nb: [2]", ""),
     ],
@@ -66,20 +67,32 @@ async def test_resume_needs_force_exactly_if_the_author_is_warned(
 
 
 @pytest.mark.parametrize(
-    ("versions", "name"),
+    ("path", "texts", "name"),
     [
-        ([{"web/a.conf": text} for text in ("1", "2", "3")], "a.conf"),
-        ([{"web/prod.yaml": "b: 1"}, {"web/prod.yaml": "b: 2"}, {WEB: "b: 2"}], "b"),
-        ([{"web/prod.properties": f"b[0]={it}"} for it in ("1", "2", "3\nb[1]=2")], "b"),
+        ("web/nginx.conf", ("listen 80;", "listen 8;", "listen 81;"), "nginx.conf"),
+        ("web/prod.yaml", ("b: [{c: 1}]", "b: [{c: 2}]", "b: [{c: 2, d: 1}]"), "b"),
+        ("web/prod.properties", ("b[0]=1", "b[0]=2", "b[0]=2\nb[1]=3"), "b"),
     ],
-    ids=["whole file", "moved", "flat list"],
+    ids=["whole file", "list", "flat list"],
 )
-async def test_an_edit_may_keep_the_mistake(agent: Guarded, versions: Any, name: str) -> None:
-    *history, newest = ({WEB: "a: 1"} | each for each in versions)
-    await roll_back(agent, *history)
-    await apply(agent, newest)
+async def test_any_edit_is_a_correction_once_it_has_arrived(
+    agent: Guarded, path: str, texts: tuple[str, ...], name: str
+) -> None:
+    good, wrong, edited = ({WEB: "a: 1", path: each} for each in texts)
+    await roll_back(agent, good, wrong)
+    early = await agent.send(APPLY, body=resume())
+    assert (early.status_code, f"value in {name}." in early.text) == (409, True)
+    (stop,) = (await apply(agent, edited))["Stopped"]
+    assert (RESUME in stop["Reason"], "-force" in stop["Reason"]) == (True, False)
+    await agent.ok(APPLY, body=resume())
+    assert not (await agent.ok(PLAN, body={"Files": edited}))["Applications"]
+
+
+async def test_a_value_that_has_moved_to_another_file_is_not_corrected(agent: Guarded) -> None:
+    await roll_back(agent, *({WEB: "a: 1", "web/prod.yaml": f"b: {each}"} for each in (1, 2)))
+    await apply(agent, {WEB: "b: 2"})
     refused = await agent.send(APPLY, body=resume())
-    assert (refused.status_code, f"value in {name}" in refused.text) == (409, True)
+    assert (refused.status_code, "value in b" in refused.text) == (409, True)
 
 
 async def test_every_difference_counts_after_a_purge(agent: Guarded) -> None:
