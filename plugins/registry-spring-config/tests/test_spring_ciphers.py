@@ -120,13 +120,13 @@ async def test_no_profile_reads_the_file_of_a_listed_application(agent: Guarded)
         *(f"/spring-config/APP{each}".replace("prod", "admin") for each in PATHS),
         "/spring-config/APP/admin/main",
         "/spring-config/APP/admin/main/APP.txt",
-        "/spring-config/APP/admin/main/shop-admin.yml",
         "appconfig/APP?profile=admin",
         "kv/_appconfig/APP/admin/-/keys/db/password?raw",
     ):
         for app, token in ("shop", shop), ("shop-admin", admin):
             text = (await agent.send(f"GET {path.replace('APP', app)}", token.secret)).text
             assert (PLAIN in text or ENCRYPTED in text) == (token is admin), (app, path, text)
+    assert await agent.status("GET /spring-config/shop/admin/main/shop-admin.yml") == 404
 
 
 async def test_each_repository_has_its_own_key(

@@ -334,7 +334,7 @@ def test_a_stopped_application_fails_the_command_and_others_go_on(registry: RunC
 
 @pytest.mark.parametrize("own", ["{0}/default.yaml", "{0}/{0}.yml"], ids=["folders", "spring"])
 def test_the_files_of_another_application_do_not_block_one(registry: RunCommand, own: str) -> None:
-    root = directory({own.format(app): "a: 1" for app in ("light", "heavy")})
+    root = directory({own.format(app): "server.port: 1" for app in ("light", "heavy")})
     directory({"registry.yaml": "applications: [light, heavy]"})
     (root / "heavy/geo.mmdb").write_bytes(random.randbytes(1500 << 10))
     assert "heavy/geo.mmdb (1500 KiB)" in registry("release", "plan", "config").err

@@ -24,11 +24,11 @@ Dialect = OpenEnum[Literal["", "spring", "dotnet", "helm", "dynaconf", "rails", 
 
 HIDDEN: Final = "<hidden>"
 COST_OF_WHOLE: Final = (
-    "A whole file is not validated or merged, gets no overrides or secrets, and any edit of it "
-    "counts as a change"
+    "`format: whole` takes a file out of the settings of every application: it is not validated or "
+    "merged, gets no overrides or secrets, and any edit of it counts as a change"
 )
 SERVE_WHOLE: Final = (
-    f"To serve the file as it is, give it `format: whole` in the manifest. {COST_OF_WHOLE}"
+    f"To serve the file as it is, make it a whole file in the manifest. {COST_OF_WHOLE}"
 )
 #: The deepest nesting. Parsers and writers are recursive, both here and in applications.
 DEPTH_MAX: Final = 64

@@ -77,16 +77,21 @@ def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] =
 
 
 def read_directory(
-    files: dict[str, bytes], paths: Sequence[str] = (), unreadable: Mapping[str, str] | None = None
+    files: dict[str, bytes],
+    paths: Sequence[str] = (),
+    unreadable: Mapping[str, str] | None = None,
+    *,
+    was_spring: bool = False,
 ) -> Directory:
     """Parse the files into a tree. `paths` may also list files that were not sent.
 
     Raises `InvalidInput` if the directory as a whole is invalid. A file that cannot be parsed
     raises nothing: the problem is recorded in its `File.error`. The same holds for the errors in
-    `unreadable`, by path. Those files are empty in `files`.
+    `unreadable`, by path. Those files are empty in `files`. `was_spring` says that the repository
+    is already released in Spring's layout.
     """
     manifest = read_manifest(files.get(MANIFEST))
-    found = survey([*files, *paths], manifest)
+    found = survey([*files, *paths], manifest, was_spring=was_spring)
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
     found.validate_layout(files)

@@ -8,6 +8,7 @@ APP/nginx.conf      any other file is served whole
 
 from __future__ import annotations
 
+import posixpath
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator
 from typing import Final
@@ -27,15 +28,25 @@ def is_typical(path: str) -> bool:
     return is_ours and path.count("/") == 1
 
 
-def places(paths: Iterable[str], manifest: Manifest) -> Iterator[Place]:
+def places(paths: Iterable[str], manifest: Manifest, ruled: Iterable[Place]) -> Iterator[Place]:
+    """Assign the files that match no rule. `ruled` has the places of the files that match one.
+
+    A folder is an application if it has a file of its own that is not code, or if a rule names it.
+    """
+    named = set[str]()
+    profiles = defaultdict(set)  # folder -> the profiles whose own file a rule has taken
+    for each in ruled:
+        named.update([SHARED] if each.path.startswith(f"{SHARED}/") else [], each.owners)
+        if stem_of(each.path) == each.profile:
+            profiles[posixpath.dirname(each.path)].add(each.profile)
     folders = defaultdict(list)
     for path in paths:
         owner, _, name = path.partition("/")
         if name:
             folders[owner].append(name)
     for owner, names in folders.items():
-        if any("/" not in each and not _is_code(each) for each in names):
-            yield from _folder(owner, names, manifest)
+        if owner in named or any("/" not in each and not _is_code(each) for each in names):
+            yield from _folder(owner, names, profiles[owner].union(manifest.profiles))
 
 
 def _is_code(name: str) -> bool:
@@ -43,7 +54,7 @@ def _is_code(name: str) -> bool:
     return is_project_file(name) and stem_of(name) != "compose"
 
 
-def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]:
+def _folder(owner: str, names: list[str], profiles: set[str]) -> Iterator[Place]:
     by_stem: dict[str, str] = {}
     others = []
     # Parse INI files only beside a default.ini, so that php.ini does not become the profile "php".
@@ -52,7 +63,7 @@ def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]
         path = f"{owner}/{name}"
         stem = stem_of(name)
         format = format_of(name)
-        is_foreign = format == "ini" and not has_ini_values and stem not in manifest.profiles
+        is_foreign = format == "ini" and not has_ini_values and stem not in profiles
         if "/" in name or format is None or is_foreign:
             others.append(name)
         elif by_stem.setdefault(stem, path) != path:
@@ -64,7 +75,7 @@ def _folder(owner: str, names: list[str], manifest: Manifest) -> Iterator[Place]
         else:
             profile = "" if stem == DEFAULT else stem
             yield Place(path=path, owners=(owner,), profile=profile, format=format)
-    known = {*by_stem, *manifest.profiles} - {"schema"}
+    known = {*by_stem, *profiles} - {"schema"}
     yield from (_whole(owner, name, known) for name in others)
 
 

@@ -188,7 +188,7 @@ def _unevaluated(place: Place, data: bytes) -> Iterator[str]:
         yield f"{code[0].decode()} is served as it is"
     if place.format == "yaml" and re.search(rb"(?m)^[^#\n]*<%", data):
         yield (
-            "<% … %> is served as it is. If the application evaluates it, use `format: whole`. "
+            "<% … %> is served as it is. If the application evaluates it, make it a whole file. "
             + COST_OF_WHOLE
         )
     if place.format == "ini" and not place.has_sections and b"[DEFAULT]" in data:

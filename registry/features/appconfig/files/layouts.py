@@ -45,8 +45,8 @@ class Survey(NamedTuple):
     layout: LayoutName  # "folders", "spring", or "" if only the manifest's rules are used
     places: list[Place]
     left_out: list[str]  # files that are not released, although the manifest does not ignore them
-    # A file that suggests a framework other than Spring. If there is such a file, Spring's layout
-    # is accepted only if the content of the files confirms it.
+    # A file that may belong to a program other than Spring. If there is such a file, Spring's
+    # layout is accepted only if the content of the files confirms it.
     foreign_file: str
 
     @property
@@ -60,7 +60,7 @@ class Survey(NamedTuple):
             raise _unknown_layout(self.foreign_file)
 
 
-def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
+def survey(paths: Iterable[str], manifest: Manifest, *, was_spring: bool = False) -> Survey:
     """Decide from the paths alone which files are released, for which application and profile.
 
     Raises `InvalidInput` for an unsafe path, and if the directory needs a manifest.
@@ -78,11 +78,13 @@ def survey(paths: Iterable[str], manifest: Manifest) -> Survey:
     layout: LayoutName = manifest.layout or ("spring" if manifest.search_paths else "")
     foreign_file = ""
     if not layout and not any(each.role == "values" for each in places):
-        layout, foreign_file = recognize(rest, has_rules=bool(places))
+        layout, foreign_file = recognize(rest, has_rules=bool(places), was_spring=was_spring)
+        if not layout and any(map(folders.is_typical, taken)):
+            layout = "folders"  # a rule has taken the file that shows the layout
     if layout == "folders":
-        places[:0] = folders.places(rest, manifest)
+        places[:0] = folders.places(rest, manifest, places)
     elif layout == "spring":
-        places[:0] = _claimed(spring.places(rest, manifest), manifest)
+        places[:0] = _claimed(spring.places(rest, manifest, places), manifest)
     if layout != "spring":
         places = sorted(map(_with_shared_below, places), key=lambda each: each.priority)
     taken = {each.path for each in places}
@@ -103,8 +105,8 @@ def _with_shared_below(place: Place) -> Place:
     return replace(place, owners=(), rank=place.rank + _SHARED_RANK, priority=-1)
 
 
-def recognize(paths: list[str], has_rules: bool = False) -> tuple[LayoutName, str]:
-    """Return the layout, and any file that suggests another framework. Raises `InvalidInput`."""
+def recognize(paths: list[str], *, has_rules: bool, was_spring: bool) -> tuple[LayoutName, str]:
+    """Return the layout, and any file that casts doubt on Spring's. Raises `InvalidInput`."""
     values = [each for each in paths if format_of(each) and not is_project_file(each)]
     readable = [each for each in values if each.endswith(SPRING_SUFFIXES)]
     top = [each for each in readable if "/" not in each]
@@ -117,9 +119,13 @@ def recognize(paths: list[str], has_rules: bool = False) -> tuple[LayoutName, st
     ours = list(filter(folders.is_typical, ours))
     if ours and not any("/" not in it and _OTHER_FRAMEWORK.fullmatch(it) for it in values):
         return "folders", ""
-    mixed = {posixpath.dirname(each) for each in readable if not spring.is_in_own_folder(each)}
-    if top or any(posixpath.dirname(each) not in mixed for each in readable):
+    if top:
         return "spring", "" if any(each.endswith(".properties") for each in top) else foreign
+    mixed = {posixpath.dirname(each) for each in readable if not spring.is_in_own_folder(each)}
+    if own := [each for each in readable if posixpath.dirname(each) not in mixed]:
+        # APP/APP.yml alone is no sign of Spring: prometheus/prometheus.yml looks the same.
+        is_sure = was_spring or any(spring.is_named_after(each, spring.COMMON) for each in own)
+        return "spring", foreign or ("" if is_sure else own[0])
     values = [each for each in values if stem_of(each) != "schema"]
     if unclear := values or [each for each in paths if "/" not in each and is_server_file(each)]:
         if has_rules:
@@ -132,5 +138,5 @@ def _unknown_layout(path: str) -> InvalidInput:
     return InvalidInput(
         f"cannot tell the application and profile of {path[:255]!r}, because the directory does "
         f"not look like the folder layout (APP/default.yaml) or like Spring's: {ADVICE}. "
-        "For folders without a default file, write `layout: folders` there"
+        "Or write `layout: folders` there for folders without a default file, or `layout: spring`"
     )

@@ -58,10 +58,11 @@ def is_in_own_folder(path: str) -> bool:
     return path.count("/") == 1 and (is_named_after(path, COMMON) or is_named_after(path, folder))
 
 
-def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
+def places(paths: Sequence[str], manifest: Manifest, ruled: Sequence[Place]) -> list[Place]:
     """Assign the files to applications and profiles, lowest precedence first.
 
-    Source code, documentation and unsafe paths are skipped.
+    Source code, documentation and unsafe paths are skipped. `ruled` has the places of the files
+    that match a rule of the manifest.
     """
     paths = list(filter(is_valid_path, paths))
     listed = Listed(manifest)
@@ -77,6 +78,10 @@ def places(paths: Sequence[str], manifest: Manifest) -> list[Place]:
     found = [place for _, place in sorted(ordered, key=lambda each: each[0])]
     values = {each.path for each in found}
     own_folders = {it for it in map(posixpath.dirname, values) if locations[it].app}
+    for each in ruled:
+        folder = posixpath.dirname(each.path)
+        if folder in locations and locations[folder].app in each.owners:
+            own_folders.add(folder)
     others = [it for it in paths if it not in values and not _is_code(it, locations)]
     others.sort(key=lambda each: each.count("/"))
     for path in others[:WHOLE_FILES_MAX]:

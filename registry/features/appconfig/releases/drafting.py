@@ -17,6 +17,7 @@ from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.files.content import (
     MANIFEST,
+    WHOLE_FILES_LEVEL,
     Content,
     FileLevels,
     is_name,
@@ -40,7 +41,7 @@ from registry.features.appconfig.store.current import (
     member_services,
 )
 from registry.features.appconfig.store.edits import Edit
-from registry.features.appconfig.store.exemption import levels_of
+from registry.features.appconfig.store.exemption import files_level, levels_of
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
@@ -73,6 +74,12 @@ VALUE_BYTES_MAX: Final = 32 << 10
 REPOSITORY_CHARACTERS_MAX: Final = 256
 #: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
+
+_EXEMPTION_ENDS: Final = (
+    "with the repository's first new files since the upgrade, a program can no longer fetch its "
+    "YAML and properties files by name. Their settings are served as before, also as Spring's "
+    "/APP-PROFILES.yml"
+)
 
 
 class Conflict(Exception):
@@ -173,13 +180,22 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     plan.missing = [path for path, digest in unsent.items() if digest not in stored]
     if plan.missing:
         return {}
-    parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only)
+    was_spring = await attempt.read(_has_springs_layout, attempt.proposal.repository)
+    parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, was_spring)
     attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
     plan.warnings += parsed.warnings
     head = await attempt.read(lambda reader: last_commit(reader, attempt.proposal.repository))
     attempt.draft.is_by_hand = head is not None and head.plugin != attempt.sender
     await attempt.read(_take_some if only else _take_all, attempt, parsed.tree)
     return parsed.meanings
+
+
+def _has_springs_layout(repository: str, reader: Reader) -> bool:
+    """Whether the repository is released in Spring's layout, as a whole or else with -app."""
+    if get_repository(reader, repository).head:
+        return head_of(reader, repository).is_spring
+    own = (each for each in known_applications(reader) if each.repository == repository)
+    return any(get_revision(reader, each.revision).content.prefers_first_file for each in own)
 
 
 def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:
@@ -214,6 +230,9 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
     draft.tree = None if tree == draft.old_tree else tree
     plan.same_head = 0 if draft.tree else old.head
+    is_first_at_level = files_level(reader, old.head) < WHOLE_FILES_LEVEL <= files_level(reader, 0)
+    if draft.tree and is_first_at_level and _serves_unknown_names(draft.old_tree):
+        plan.warnings.append(_EXEMPTION_ENDS)
     plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
     known = ownership.known_names(draft.old_tree, tree, reader)
     named = set(named_in(tree))
@@ -235,6 +254,11 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     held = (app for app, row in ownership.rows.items() if row.is_held)
     for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):
         _pin_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
+
+
+def _serves_unknown_names(tree: Tree) -> bool:
+    """Whether Spring's files may have readers that no plan compares, because they are not known."""
+    return tree.is_spring and any(each.endswith(ANY) for each in tree.claims)
 
 
 def _validate_same_directory(old: Tree, new: Tree) -> None:

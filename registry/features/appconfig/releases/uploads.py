@@ -102,7 +102,9 @@ def unsent(packed: bytes, only: tuple[str, ...]) -> dict[str, str]:
     return _wanted(packed, only)[0].digests
 
 
-def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -> Parsed:
+def parse(
+    packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = (), was_spring: bool = False
+) -> Parsed:
     """Parse an uploaded directory.
 
     `stored` supplies the files that the client did not send, as digest -> compressed content.
@@ -118,7 +120,7 @@ def parse(packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = ()) -
     # With `only`, other applications' files are neither sent nor released. Use empty placeholders.
     if only:
         files = dict.fromkeys(paths, b"") | files
-    found = read_directory(files, paths, upload.unreadable)
+    found = read_directory(files, paths, upload.unreadable, was_spring=was_spring)
     raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
     return Parsed(found.tree, objects, found.meanings, found.warnings)

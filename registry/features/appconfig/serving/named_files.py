@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from registry.features.appconfig.documents.values import COST_OF_WHOLE
-from registry.features.appconfig.files.content import MANIFEST, Content, File
+from registry.features.appconfig.files.content import DEFAULT, MANIFEST, Content, File
 
 _PLAIN_YAML: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./@-]*")
 
@@ -27,10 +27,16 @@ def find_named(content: Content, app: str, profiles: Sequence[str], name: str) -
     return max(parsed, key=lambda each: each.path in selected, default=None)
 
 
-def not_whole_text(file: File, app: str, name: str, *, is_selected: bool) -> str:
+def not_whole_text(
+    content: Content, file: File, app: str, profiles: Sequence[str], name: str
+) -> str:
     """Say why a parsed file is not served by name, and what to do."""
     what = f"the settings of the profile {file.profile}" if file.profile else "a file of settings"
+    is_selected = file.path in content.selected_paths(profiles)
     rule = _rule(file.path, app, name, file.profile if is_selected else "")
+    if content.is_springs(file.path):
+        example = f"/{app}-{','.join(profiles) or DEFAULT}.yml"
+        rule = f"Spring's clients get them from /APP-PROFILES.yml, here {example}. {rule}"
     return (
         f"{file.path} is taken for {'a schema' if file.role == 'schema' else what}, and only whole "
         f"files are served by name. To write the merged settings to a file, use -out=FORMAT=PATH, "

@@ -271,9 +271,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         if file.error and not file.size_bytes:  # it could not be read, such as a broken link
             return Served(status=422, problem=file.error)
         warning = ""
-        if not file.name and file.path not in content.fetchable_paths(self.profiles):
-            is_selected = file.path in content.selected_paths(self.profiles)
-            problem = not_whole_text(file, self.app, self.file, is_selected=is_selected)
+        if not file.name:
+            problem = not_whole_text(content, file, self.app, self.profiles, self.file)
             level = files_level(reader, files_number)
             if file.path not in content.fetchable_paths(self.profiles, level):
                 return Served(status=422, problem=problem)

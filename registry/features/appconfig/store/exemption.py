@@ -19,7 +19,7 @@ from registry.state.tables import Table
 from registry.storage.store import Reader
 
 #: The key of the row for each level that has ended an exemption.
-_KEYS: Final = {4: "end", 5: "end-5"}
+_KEYS: Final = {4: "end", 5: "end-5", 6: "end-6"}
 
 
 class Exemption(msgspec.Struct, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 from support.access.guarded import Guarded, guarded_agent
 from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states, stops
 from support.timing.waiting import until
+from support.upgrades.open_upgrade import founded_at
 
 SPRING = {"application.yml": "db: old", "web.yml": "port: 1", "mail.yml": "host: m"}
 FOLDERS = {
@@ -447,6 +449,14 @@ async def token_with(agent: Guarded, rules: dict[str, str]) -> str:
     return (await agent.issue(*texts)).secret
 
 
+@pytest.fixture
+def at_level_5() -> Iterator[None]:
+    """The last feature level at which Spring's files of settings are served by name."""
+    with founded_at(5):
+        yield
+
+
+@pytest.mark.usefixtures("at_level_5")
 @pytest.mark.parametrize(
     ("denied", "app", "profile", "file"),
     [
@@ -512,3 +522,36 @@ async def test_blocking_reads_notice_whether_a_similar_name_is_listed(agent: Gua
     for listed, status in ("", 403), ("shop-admin", 200), ("", 403):
         await apply(agent, SHOPS | {"registry.yaml": f"applications: ['*', {listed}]"})
         await until(partial(has_status, status))
+
+
+PROGRAMS = {"prometheus/prometheus.yml": "global: {}", "caddy/Caddyfile": ":80"}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [PROGRAMS, {"kafka/kafka.properties": "a=1"}, {"loki/loki.yaml": "", "loki/loki-eu.yaml": ""}],
+)
+@pytest.mark.parametrize("earlier", [{}, {"caddy/Caddyfile": ":80"}], ids=["new", "folders"])
+async def test_a_file_named_after_its_folder_is_no_sign_of_spring(
+    agent: Guarded, files: dict[str, str], earlier: dict[str, str]
+) -> None:
+    if earlier:
+        await apply(agent, earlier)
+    refused = await agent.send(APPLY, body={"Files": files})
+    assert refused.status_code == 400
+    assert all(each in refused.text for each in ("`layout: folders`", "`layout: spring`"))
+    await apply(agent, files | {"registry.yaml": "layout: folders"})
+
+
+@pytest.mark.parametrize("fields", [{}, {"Only": ["web"]}], ids=str)
+@pytest.mark.parametrize(
+    "sign", [{"web/web.yml": "spring.application.name: web"}, {"web/application.yml": "a: 1"}]
+)
+async def test_a_released_repository_keeps_springs_layout(
+    agent: Guarded, sign: dict[str, str], fields: dict[str, list[str]]
+) -> None:
+    files = {"web/web.yml": "a: 2"}
+    await apply(agent, files | sign, **fields)
+    await apply(agent, files, **fields)
+    assert await read(agent, "web") == {"a": 2}
+    assert await agent.status(APPLY, body={"Files": files, "Repository": "other"}) == 400

@@ -279,3 +279,10 @@ def test_an_import_brings_the_file_of_a_listed_application_only_by_its_name():
 def test_a_pattern_takes_no_profile_from_the_application_that_it_starts_with():
     found = read(empty("shop.yml shop-prod.yml"), "applications: [shop, 'shop-*']")
     assert order(found, "shop", "prod") == ["shop.yml", "shop-prod.yml"]
+
+
+def test_a_folder_that_a_rule_names_keeps_its_files_to_itself():
+    manifest = "files: [{path: web/web.yml, app: web, format: whole}]"
+    tree = read(empty("application.yml web/web.yml web/conf/a.xml"), manifest).tree
+    assert "web/conf/a.xml" in tree.content_of("web").digests
+    assert "web/conf/a.xml" not in tree.content_of("jobs").digests

@@ -171,31 +171,93 @@ async def test_each_line_makes_its_name_readable(
     assert (await routes.file(name)).status == 200
 
 
+@pytest.mark.parametrize(
+    ("path", "neighbour", "name"),
+    [
+        (OWN, "web/rules/a.yml", "rules/a.yml"),
+        ("web/prod.env", "web/prod/a.conf", "a.conf"),
+        ("_shared/rules.json", "_shared/rules/a.conf", "rules/a.conf"),
+        ("web/default.yaml", "web/rules/a.yml", "rules/a.yml"),
+    ],
+)
+async def test_the_line_for_a_folders_only_file_keeps_its_subfolders(
+    routes: Routes, path: str, neighbour: str, name: str
+) -> None:
+    files = {path: "", neighbour: "kept", "tools/lint/rules.txt": ""}
+    if path != "web/default.yaml":
+        files["web/default.yaml" if path.startswith("_") else "jobs/default.yaml"] = "a: 1"
+    await serve_now(routes.agent, files)
+    line = (await routes.file(path)).text.partition("registry.yaml: ")[2]
+    await serve_now(routes.agent, files | {"registry.yaml": f"files:\n  {line}"})
+    assert (await routes.file(name))[:2] == (200, "kept")
+    assert await routes.agent.status("GET appconfig/tools") == 404
+
+
 async def test_the_advice_on_merged_settings_names_a_format(routes: Routes) -> None:
     """Without a format, `-out=.env` writes JSON."""
     await serve_now(routes.agent, FILES)
     assert "-out=env=.env" in (await routes.file("default.yaml")).text
 
 
-async def test_springs_selected_files_stay_readable_and_count_by_their_values(
-    routes: Routes,
-) -> None:
-    files = {
-        "registry.yaml": f"applications: [web]\n{APPROVAL}",
-        "application.yml": "spring.profiles.group.prod: [db]",
-        "web.yml": "# nothing yet",
-        "web-prod.yml": "spring.config.import: lib/pool.yml",
-        "web-db.yml": "a: 1",
-        "lib/pool.yml": "b: 1",
-    }
-    await serve_now(routes.agent, files)
+SPRING = {
+    "registry.yaml": f"applications: [web]\n{APPROVAL}",
+    "application.yml": "spring.profiles.group.prod: [db]",
+    "web.yml": "# nothing yet",
+    "web-prod.yml": "spring.config.import: lib/pool.yml",
+    "web-db.yml": "a: 1",
+    "lib/pool.yml": "b: 1",
+}
+HIDDEN_VALUE = {"web-db.yml": "a: 2\n---\na: 1"}
+
+
+async def test_springs_files_of_settings_are_not_served_by_name(routes: Routes) -> None:
+    await serve_now(routes.agent, SPRING)
     await follow(routes.agent)
-    for name in files.keys() - {"registry.yaml"}:
-        assert await routes.file(name) == Answer(200, files[name])
-        is_for_all = name in ("application.yml", "web.yml")
-        assert (await routes.file(name, "dev")).status == (200 if is_for_all else 422), name
-    assert await outlook(routes.agent, files | {"web-db.yml": "a: 1  # why"}) == (False, False)
-    assert await outlook(routes.agent, files | {"web-db.yml": "a: 2"}) == (True, True)
+    for name in SPRING.keys() - {"registry.yaml"}:
+        refused = await routes.file(name)
+        assert refused.status == 422, name
+        advice = "-out", "/APP-PROFILES.yml", "/web-prod.yml", "out of the settings"
+        assert all(each in refused.text for each in advice)
+    assert "a: 1" in (await routes.agent.send("GET /spring-config/web-prod.yml")).text
+    assert await outlook(routes.agent, SPRING | HIDDEN_VALUE) == (False, False)
+    assert await outlook(routes.agent, SPRING | {"web-db.yml": "a: 2"}) == (True, True)
+
+
+async def test_springs_files_of_level_5_stay_readable_until_the_next_release() -> None:
+    with founded_at(5):
+        async with serving() as routes:
+            agent = routes.agent
+            await serve_now(agent, SPRING | {"web-db.yml": "a: 1  # before the finish"})
+            await follow(agent)
+            await serve_now(agent, SPRING)
+            found = await routes.file("web-db.yml")
+            assert (found.text, "-out" in found.warning) == ("a: 1", True)
+            await agent.ok("PUT operator/finish-upgrade?force")
+            assert await routes.file("web-db.yml") == found
+            assert (await routes.file("web-db.yml", "dev")).status == 422
+
+            files = SPRING | HIDDEN_VALUE
+            assert await outlook(agent, files) == (True, True)
+            assert "web-db.yml" in str((await agent.ok(PLAN, body={"Files": files}))["Warnings"])
+            await serve_now(agent, files)
+            assert (await routes.file("web-db.yml")).status == 422
+            await agent.ok(APPLY, body=rollback())
+            assert await routes.file("web-db.yml") == found
+
+
+async def test_a_plan_says_once_that_unknown_applications_lose_springs_files() -> None:
+    with founded_at(5):
+        async with serving() as routes:
+
+            async def release(value: int) -> tuple[bool, int]:
+                made = await apply(routes.agent, {"application.yml": f"a: {value}"})
+                found = await routes.file("application.yml")
+                return "by name" in str(made["Warnings"]), found.status
+
+            assert [await release(each) for each in (1, 2)] == [(False, 200)] * 2
+            await routes.agent.ok("PUT operator/finish-upgrade?force")
+            outcomes = [await release(each) for each in (2, 3, 4)]
+            assert outcomes == [(False, 200), (True, 422), (False, 422)]
 
 
 ENV = {
