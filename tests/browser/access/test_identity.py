@@ -21,6 +21,7 @@ from browser.access.users import (
 from browser.test_hostile_texts import MARKUP
 from registry.client import Client
 from registry.testing.process import AgentProcess
+from support.access.guarded import rules
 
 
 def test_signing_out_leaves_nothing_behind(
@@ -119,12 +120,12 @@ def test_a_sign_in_ends_when_its_token_expires(page: Page, admin: Client) -> Non
 def test_pages_explain_missing_permissions(
     page: Page, admin: Client, inspect: Callable[[Page, str], None]
 ) -> None:
-    rules = """
+    policy = """
     key_prefix "config/cart/" { policy = "read" }
     service "cart" { policy = "read" }
     node_prefix "" { policy = "read" }
     """
-    main = open_as(page, "services", create_token(admin, "cart-reader", rules)["SecretID"])
+    main = open_as(page, "services", create_token(admin, "cart-reader", policy)["SecretID"])
     expect(main).to_contain_text("cart")
     for address, text in {
         "services": "only the services that you have permission to read",
@@ -142,6 +143,34 @@ def test_pages_explain_missing_permissions(
         expect(main).to_contain_text(text)
         expect(main).not_to_contain_text("payments")
     inspect(page, "denied")
+
+
+def test_a_token_that_sees_no_instance_is_told_so_and_sees_no_health(
+    page: Page, admin: Client, inspect: Callable[[Page, str], None]
+) -> None:
+    blind, empty = "cannot see the health of services", "Your token sees no services here"
+    cases = {
+        "no-nodes": (
+            rules(service=":read"),
+            {"services": "permission node:read", "overview": "cannot read any nodes or keys"},
+        ),
+        "other-nodes": (rules(service=":read", node="x:read"), {"services": empty}),
+        "no-services": (rules(node=":read"), {"nodes/fra-app-01": empty}),
+        "other-keys": (rules(key="x/:read"), {"kv": "Your token sees no keys here"}),
+    }
+    for name, (text, pages) in cases.items():
+        main = open_as(page, "services", create_token(admin, name, text)["SecretID"])
+        for address, expected in pages.items():
+            visit(page, address)
+            expect(main).to_contain_text(expected)
+            expect(main).not_to_contain_text(re.compile("No services|no keys yet"))
+        if name != "no-services":  # that token sees the failing checks of nodes
+            visit(page, "overview")
+            expect(main).to_contain_text(blind)
+            expect(main.locator(".fine, .good")).to_have_count(0)
+        if name == "no-nodes":
+            inspect(page, name)
+        press(page, "Sign out")
 
 
 def test_an_open_page_follows_the_permissions_of_its_token(page: Page, admin: Client) -> None:

@@ -42,6 +42,8 @@ export interface Page {
   icon: IconName;
   /** The resources whose rules filter the page. */
   reads?: Filtered[];
+  /** Whether the page needs all of `reads`, as an instance needs its service and its node. */
+  needsAll?: boolean;
   /** The component receives the rest of the path as `name`, which may be "". */
   load: () => Promise<{ default: Component<any> }>;
 }
@@ -49,7 +51,7 @@ export interface Page {
 const all = (): Page[] => [
   { id: "overview", title: t("overview"), icon: "overview", reads: ["service", "node", "key"], load: () => import("./overview/Overview.svelte") },
   { id: "timeline", title: t("timeline"), icon: "history", reads: ["service", "node", "key"], load: () => import("./timeline/Timeline.svelte") },
-  { id: "services", title: t("services"), icon: "services", reads: ["service", "node"], load: () => import("./services/Services.svelte") },
+  { id: "services", title: t("services"), icon: "services", reads: ["service", "node"], needsAll: true, load: () => import("./services/Services.svelte") },
   { id: "nodes", title: t("nodes"), icon: "nodes", reads: ["node"], load: () => import("./nodes/Nodes.svelte") },
   { id: "applications", title: t("applications"), icon: "applications", reads: ["key"], load: () => import("./applications/Applications.svelte") },
   { id: "kv", title: t("kv"), icon: "kv", reads: ["key"], load: () => import("./kv/KeyValue.svelte") },

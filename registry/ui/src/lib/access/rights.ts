@@ -39,3 +39,6 @@ export function readable(resource: string): "all" | "some" | "none" {
   return allowed.includes(true) ? "some" : "none";
 }
 
+/** Whether the rules may hide some of these resources, so that an empty list proves nothing. */
+export const mayHide = (...resources: string[]): boolean => resources.some((each) => readable(each) !== "all");
+

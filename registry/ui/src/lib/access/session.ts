@@ -17,8 +17,10 @@ const t = words(
 export type Token = Api["TokenObject"] & { SecretID: string };
 
 /** Uses this token from now on, in all tabs. */
-export function adopt({ SecretID, AccessorID, Description, AuthMethod }: Token): void {
-  const token = { secret: SecretID, accessor: AccessorID, description: Description, isLogin: !!AuthMethod };
+export function adopt({ SecretID, AccessorID, Name, Description, AuthMethod }: Token): void {
+  // The description of a login is the same for everybody.
+  const description = AuthMethod ? Name || AuthMethod : Description;
+  const token = { secret: SecretID, accessor: AccessorID, description, isLogin: !!AuthMethod };
   save(token);
   switchTo(new Identity(token));
 }

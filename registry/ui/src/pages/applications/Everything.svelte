@@ -9,6 +9,7 @@
   import type { Api } from "../../lib/schema";
   import { follow } from "../../lib/stream.svelte";
   import Denied from "../../parts/access/Denied.svelte";
+  import Empty from "../../parts/access/Empty.svelte";
   import Copy from "../../parts/Copy.svelte";
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
@@ -74,11 +75,13 @@
   {:else if all.length}
     <Notice title={t("nothing")} />
   {:else if listed.value && repositories.value}
-    <Notice title={t("none")} icon="applications">
-      <p>{t("noneAbout")}</p>
-      <div class="card example"><pre>{EXAMPLE}</pre><Copy text={EXAMPLE} /></div>
-      <p>{t("guide")} <code>registry docs config-server</code></p>
-    </Notice>
+    <Empty of="application">
+      <Notice title={t("none")} icon="applications">
+        <p>{t("noneAbout")}</p>
+        <div class="card example"><pre>{EXAMPLE}</pre><Copy text={EXAMPLE} /></div>
+        <p>{t("guide")} <code>registry docs config-server</code></p>
+      </Notice>
+    </Empty>
   {/if}
 </div>
 {#if opened}{#key opened}<ReleaseDialog app="" number={opened} onApproved={releases.reload} />{/key}{/if}

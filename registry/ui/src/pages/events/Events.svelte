@@ -5,6 +5,7 @@
   import { Latest } from "../../lib/connection.svelte";
   import { router } from "../../lib/router.svelte";
   import Denied from "../../parts/access/Denied.svelte";
+  import Empty from "../../parts/access/Empty.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
   import EventRow from "./EventRow.svelte";
@@ -64,7 +65,7 @@
   {:else if all.length}
     <Notice title={t("nothing")}>{t("nothingAbout")}</Notice>
   {:else if events.value}
-    <Notice title={t("none")} icon="events">{t("noneAbout")}</Notice>
+    <Empty of="event"><Notice title={t("none")} icon="events">{t("noneAbout")}</Notice></Empty>
   {/if}
 </div>
 <FireDialog bind:open={isFiring} />

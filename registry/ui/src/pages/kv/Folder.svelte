@@ -6,6 +6,7 @@
   import { bytes } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
+  import Empty from "../../parts/access/Empty.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Favourite from "../../parts/Favourite.svelte";
   import Icon from "../../parts/Icon.svelte";
@@ -140,7 +141,7 @@
     </LongList>
   </div>
 {:else if tree.folders.has(name)}
-  <Notice icon="kv" title={own("none")}>{own("noneAbout")}</Notice>
+  <Empty of="key"><Notice icon="kv" title={own("none")}>{own("noneAbout")}</Notice></Empty>
 {:else if tree.folders.has("") && !tree.open.has(name)}
   <Notice icon="folder" title={own("gone")}>{own("goneAbout")}</Notice>
 {/if}

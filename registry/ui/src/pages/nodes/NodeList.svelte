@@ -9,6 +9,7 @@
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
   import { follow } from "../../lib/stream.svelte";
+  import Empty from "../../parts/access/Empty.svelte";
   import AgentState from "../../parts/catalog/AgentState.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
   import Since from "../../parts/catalog/Since.svelte";
@@ -116,7 +117,7 @@
   {:else if rows.length}
     <Notice title={t("nothing")}>{t("nothingAbout")}</Notice>
   {:else if nodes.ready}
-    <Notice title={t("none")} icon="nodes">{t("noneAbout")}</Notice>
+    <Empty of="node"><Notice title={t("none")} icon="nodes">{t("noneAbout")}</Notice></Empty>
   {/if}
 </div>
 

@@ -4,6 +4,7 @@
   import { HEALTHS } from "../../lib/health";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
+  import Empty from "../../parts/access/Empty.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
   import Kind from "../../parts/catalog/Kind.svelte";
   import Since from "../../parts/catalog/Since.svelte";
@@ -42,7 +43,7 @@
       {/snippet}
     </LongList>
   {:else}
-    <p class="inside faint">{t("noServices")}</p>
+    <Empty of="service"><p class="inside faint">{t("noServices")}</p></Empty>
   {/if}
 </section>
 

@@ -2,6 +2,7 @@
   import { router } from "../../lib/router.svelte";
   import Keys from "../sessions/Keys.svelte";
   import { nameOf, NO_LOCKS, type Locks, type Session } from "../sessions/session";
+  import Empty from "../../parts/access/Empty.svelte";
   import { t } from "./words";
 
   /** The sessions of a node and their locks. */
@@ -18,7 +19,7 @@
         {#if held.Count}<Keys locks={held} />{:else}<div class="faint small">{t("holdsNothing")}</div>{/if}
       </li>
     {:else}
-      <li class="faint">{t("noSessions")}</li>
+      <li class="faint"><Empty of="session">{t("noSessions")}</Empty></li>
     {/each}
   </ul>
 </section>

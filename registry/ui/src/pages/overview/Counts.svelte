@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { readable } from "../../lib/access/rights";
   import type { Triage } from "../../lib/capacity";
   import { ofService, worst } from "../../lib/health";
   import { router } from "../../lib/router.svelte";
@@ -14,22 +15,25 @@
   const services = $derived(triage?.FailingServices.map((each) => ofService(worst([each.Status]), each.Healthy, each.Instances) === "critical"));
   const nodes = $derived(triage?.FailingNodes.map((each) => each.Status === "critical"));
 
+  const seesNodes = $derived(readable("node") !== "none");
+  const seesInstances = $derived(seesNodes && readable("service") !== "none");
+
   const counts = $derived([
-    { page: "services", icon: "services", name: "services", count: summary.Services, failing: services },
-    { page: "services", icon: "copy", name: "instances", count: summary.Instances, failing: undefined },
-    { page: "nodes", icon: "nodes", name: "nodes", count: summary.Nodes, failing: nodes },
-    { page: "kv", icon: "kv", name: "keys", count: summary.Keys, failing: undefined },
+    { page: "services", icon: "services", name: "services", count: summary.Services, failing: services, isSeen: seesInstances },
+    { page: "services", icon: "copy", name: "instances", count: summary.Instances, failing: undefined, isSeen: seesInstances },
+    { page: "nodes", icon: "nodes", name: "nodes", count: summary.Nodes, failing: nodes, isSeen: seesNodes },
+    { page: "kv", icon: "kv", name: "keys", count: summary.Keys, failing: undefined, isSeen: readable("key") !== "none" },
   ] as const);
 </script>
 
 <ul class="counts">
-  {#each counts as { page, icon, name, count, failing } (name)}
+  {#each counts as { page, icon, name, count, failing, isSeen } (name)}
     <li>
       <a class="card" href={router.to(page)}>
         <span class="label"><Icon name={icon} size={16} />{t(name)}</span>
-        <strong>{count.toLocaleString(language)}{name === "keys" && summary.HasMoreKeys ? "+" : ""}</strong>
+        <strong>{isSeen ? count.toLocaleString(language) : "–"}{name === "keys" && summary.HasMoreKeys ? "+" : ""}</strong>
         <svg class="bar" viewBox="0 0 100 1" preserveAspectRatio="none" aria-hidden="true">
-          {#if failing && count}
+          {#if isSeen && failing && count && (name !== "services" || summary.Instances)}
             <rect class="good" width="100" height="1" />
             <rect class="warn" width={(failing.length / count) * 100} height="1" />
             <rect class="bad" width={(failing.filter(Boolean).length / count) * 100} height="1" />

@@ -3,10 +3,10 @@
   import type { Trouble } from "./troubles";
   import { t } from "./words";
 
-  /** Summarizes the problems in one sentence. */
-  const { found, isKnown, isPartial }: { found: Trouble[]; isKnown: boolean; isPartial: boolean } = $props();
+  /** Summarizes the problems in one sentence. It is green only for a token that sees everything. */
+  const { found, isKnown, isPartial, isBlind }: { found: Trouble[]; isKnown: boolean; isPartial: boolean; isBlind: boolean } = $props();
 
-  const kind = $derived(!isKnown ? "loading" : found.length ? "attention" : "fine");
+  const kind = $derived(!isKnown ? "loading" : found.length ? "attention" : isBlind ? "blind" : isPartial ? "partial" : "fine");
   const critical = $derived(found.filter((each) => each.tone === "critical").length);
   const about = $derived(
     [critical && t("critical", { n: critical }), found.length > critical && t("warnings", { n: found.length - critical })]
@@ -17,11 +17,11 @@
 
 <div class="headline">
   <span class={["sign", kind, isKnown && critical > 0 && "critical"]} aria-hidden="true">
-    <Icon name={kind === "attention" ? "warning" : kind === "fine" ? "check" : "overview"} size={24} />
+    <Icon name={kind === "attention" ? "warning" : kind === "fine" ? "check" : kind === "loading" ? "overview" : "eye"} size={24} />
   </span>
   <div aria-live="polite">
-    <h1>{t(kind === "fine" && isPartial ? "partial" : kind, { n: found.length })}</h1>
-    <p class="faint">{(isKnown && about) || (kind === "fine" ? t(isPartial ? "partialAbout" : "fineAbout") : "\u00a0")}</p>
+    <h1>{t(kind, { n: found.length })}</h1>
+    <p class="faint">{kind === "loading" ? "\u00a0" : kind === "attention" ? about : t(`${kind}About`)}</p>
   </div>
 </div>
 

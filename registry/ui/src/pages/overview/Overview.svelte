@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { readable } from "../../lib/access/rights";
+  import { mayHide, readable } from "../../lib/access/rights";
   import { agent } from "../../lib/agent.svelte";
   import { router } from "../../lib/router.svelte";
   import Panels from "../../parts/Panels.svelte";
@@ -27,12 +27,14 @@
     ].filter((each) => each.found.length),
   );
   const upgrade = $derived(now.findings.value?.find((each) => each.Check === "upgrade"));
-  const isFiltered = $derived(["service", "node", "key"].some((each) => readable(each) !== "all"));
+  const isFiltered = $derived(mayHide("service", "node", "key"));
+  /** An instance is visible only with its node. A token that sees none knows nothing about services. */
+  const isBlind = $derived(mayHide("service", "node") && (readable("service") === "none" || readable("node") === "none" || now.summary?.Instances === 0));
   const isEmpty = $derived(!isFiltered && now.summary !== null && now.summary.Services <= 1 && !now.summary.Keys);
 </script>
 
 <div class="stack">
-  <Headline {found} isPartial={isFiltered || now.areServersHidden} isKnown={now.isLoaded && (now.isReady || found.length > 0)} />
+  <Headline {found} {isBlind} isPartial={isFiltered || now.areServersHidden} isKnown={now.isLoaded && (now.isReady || found.length > 0)} />
   {#if now.summary}<Counts summary={now.summary} {triage} />{/if}
   {#if upgrade}
     <div class="card">

@@ -53,6 +53,8 @@ export const t = words(
     firstSteps: "Nothing is registered yet",
     firstStepsAbout:
       "Register a service with a file in the configuration directory, the command line or the HTTP API. It appears here immediately.",
+    blind: "Your token cannot see the health of services",
+    blindAbout: "It sees no instance. To see an instance, it needs service:read for the service and node:read for its node.",
     partial: "No visible problems",
     partialAbout: "No check that your token can read is failing.",
   },
@@ -107,6 +109,8 @@ export const t = words(
     openUpgrade: "升级尚未完成",
     firstSteps: "尚未注册任何内容",
     firstStepsAbout: "可通过配置目录中的文件、命令行或 HTTP API 注册服务，注册后会立即显示在这里。",
+    blind: "您的令牌看不到服务的健康状态",
+    blindAbout: "它看不到任何实例。查看实例需要该服务的 service:read 权限及其节点的 node:read 权限。",
     partial: "未发现问题",
     partialAbout: "您有权读取的检查均未失败。",
   },

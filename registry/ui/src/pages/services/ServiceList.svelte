@@ -8,6 +8,7 @@
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
   import { follow } from "../../lib/stream.svelte";
+  import Empty from "../../parts/access/Empty.svelte";
   import Availability from "../../parts/catalog/Availability.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
   import Kind from "../../parts/catalog/Kind.svelte";
@@ -96,7 +97,7 @@
   {:else if services.values.length}
     <Notice title={t("nothing")}>{t("nothingAbout")}</Notice>
   {:else if services.ready}
-    <Notice title={t("none")} icon="services">{t("noneAbout")}</Notice>
+    <Empty of="service"><Notice title={t("none")} icon="services">{t("noneAbout")}</Notice></Empty>
   {/if}
 </div>
 

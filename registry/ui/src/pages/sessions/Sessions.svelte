@@ -2,6 +2,7 @@
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
   import { follow } from "../../lib/stream.svelte";
+  import Empty from "../../parts/access/Empty.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Icon from "../../parts/Icon.svelte";
   import LongList from "../../parts/LongList.svelte";
@@ -64,7 +65,7 @@
 {:else if all.length}
   <Notice title={t("nothing")}>{t("nothingAbout")}</Notice>
 {:else if sessions.ready}
-  <Notice title={t("none")} icon="sessions">{t("noneAbout")}</Notice>
+  <Empty of="session"><Notice title={t("none")} icon="sessions">{t("noneAbout")}</Notice></Empty>
 {/if}
 {#if chosen}
   <SessionDialog {...chosen} />

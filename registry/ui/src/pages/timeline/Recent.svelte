@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { mayHide } from "../../lib/access/rights";
   import { agent } from "../../lib/agent.svelte";
   import { grouped } from "../../lib/groups";
   import { router } from "../../lib/router.svelte";
@@ -51,7 +52,7 @@
       </ol>
       {#if groups.some((each) => each.length > ROWS_MAX)}<p class="inside faint small">{t("selection", { n: ROWS_MAX })}</p>{/if}
     {:else if all.isReady}
-      <p class="inside faint">{t("none", { time: t("hours", { n: 24 }) })}</p>
+      <p class="inside faint">{t(mayHide("service", "node", "key") ? "noneVisible" : "none", { time: t("hours", { n: 24 }) })}</p>
     {/if}
   </section>
 {/if}

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { mayHide } from "../../lib/access/rights";
   import { tick } from "svelte";
   import { agent } from "../../lib/agent.svelte";
   import { attempt } from "../../lib/toasts.svelte";
@@ -65,7 +66,7 @@
     {/each}
   </ol>
 {:else if feed.isReady && !feed.cutAtMs}
-  <p class="none faint">{t("none", { time: duration(filter.rangeMs) })}</p>
+  <p class="none faint">{t(mayHide("service", "node", "key") ? "noneVisible" : "none", { time: duration(filter.rangeMs) })}</p>
 {/if}
 {#if rows.length > shownMax || feed.cutAtMs}
   <footer><button class="button" onclick={showOlder}>{t("older")}</button></footer>

@@ -8,7 +8,7 @@
   import { arrive } from "../../lib/arrival";
   import { router } from "../../lib/router.svelte";
   import { language } from "../../lib/words";
-  import type { Page } from "../../pages";
+  import type { Filtered, Page } from "../../pages";
   import Icon from "../Icon.svelte";
   import Notice from "../Notice.svelte";
   import SignIn from "./SignIn.svelte";
@@ -28,11 +28,13 @@
   onDestroy(() => clearTimeout(timer));
 
   const reads = $derived(page.reads ?? []);
-  const filtered = $derived(reads.filter((each) => readable(each) !== "all"));
-  const isClosed = $derived(reads.length > 0 && reads.every((each) => readable(each) === "none"));
+  const filtered = $derived(reads.filter((each) => readable(each) === "some"));
+  const missing = $derived(reads.filter((each) => readable(each) === "none"));
+  const isClosed = $derived(missing.length > 0 && (page.needsAll || missing.length === reads.length));
   const listed = (texts: string[], isChoice = false) =>
     new Intl.ListFormat(language, { type: isChoice ? "disjunction" : "conjunction" }).format(texts);
-  const rights = $derived(listed(reads.map((each) => `${each}:read`), page.id === "overview" || page.id === "timeline"));
+  const rights = $derived(listed(missing.map((each) => `${each}:read`), !page.needsAll));
+  const things = (resources: Filtered[], isChoice = false) => ({ things: listed(resources.map((each) => t(each)), isChoice) });
 </script>
 
 {#if agent.accessControl === "observe" || ownRights()?.Mode === "observe"}
@@ -55,10 +57,14 @@
     {#if isRevoked}<button class="button" onclick={signOut}>{t("anonymous")}</button>{/if}
   </section>
 {:else if !isWaiting || ownRights() !== undefined}
-  {#if filtered.length}
+  {#if filtered.length || missing.length}
     <p class="above filtered faint small">
       <Icon name="shield" size={16} />
-      <span>{t("filtered", { things: listed(filtered.map((each) => t(each))) })} <a href={router.to("access")}>{t("rights")}</a></span>
+      <span>
+        {#if missing.length}{t("missing", things(missing, true))}{/if}
+        {#if filtered.length}{t("filtered", things(filtered))}{/if}
+        <a href={router.to("access")}>{t("rights")}</a>
+      </span>
     </p>
   {/if}
   {@render children()}
