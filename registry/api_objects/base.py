@@ -20,8 +20,9 @@ class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):
 
 
 class AuthorObject(ApiObject, frozen=True, omit_defaults=True):
-    """Who made a change. `Description` describes the token, and the agent or plugin that used it.
+    """Who made a change. `Description` names the token, and the agent or plugin that used it.
 
+    A login is named as "NAME (SUBJECT)", and any other token by its description.
     `Address` is the client's address, as seen by the agent on `Node`.
     """
 

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from registry.acl.permissions import Permissions
-from registry.state.acl.tables import find_token
+from registry.state.acl.tables import find_token, login_name
 from registry.state.base import Transaction
 from registry.state.catalog.records import get_node
 from registry.values.acl import ANONYMOUS_ACCESSOR
@@ -32,7 +32,7 @@ def author_of(tx: Transaction) -> Author | None:
     """Return who sent the current command, or None if the leader issued it itself.
 
     Only the token's accessor is verified by the leader. An agent could forge the sender's name, so
-    the name is shown beside the token's description, never in its place.
+    the name is shown beside the token's owner, never in its place.
     """
     if (origin := tx.origin) is None:
         return None
@@ -43,7 +43,7 @@ def author_of(tx: Transaction) -> Author | None:
         node = get_node(tx, origin.agent)
         name = f"agent {origin.agent}"
         address = node.address if node else ""
-    text = token.description[:_TEXT_MAX] if token else ""
+    text = (login_name(tx, token) or token.description[:_TEXT_MAX]) if token else ""
     name = name[:_NAME_MAX]
     if name:
         text = f"{name} ({text or 'no description'})" if token else name

@@ -111,6 +111,9 @@ def test_the_command_logs_in(agents: list[GuardedThread], tmp_path: Path) -> Non
     token = client.ok("GET /v1/acl/token/self", sink.read_text())
     assert token["NodeIdentities"][0]["NodeName"] == "ada"
     assert token["Description"] == 'token created via OIDC login: {"a":"b"}'
+    client.ok("PUT /v1/catalog/register", sink.read_text(), {"Node": "ada", "Address": "192.0.2.1"})
+    entries = client.ok("GET /v1/timeline?node=ada")["Entries"]
+    assert {each["Author"]["Description"] for each in entries} == {"ada"}
 
 
 def test_a_person_outside_the_group_gets_no_token(agents: list[GuardedThread]) -> None:

@@ -29,6 +29,7 @@ from registry.testing import free_ports
 from registry.testing.command_line import Stub, StubRequest
 from registry.testing.process import AgentProcess
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
+from support.access.issuer import Issuer
 from support.inputs import release_api
 from support.leaks.cluster import new_key, write_keys
 from support.platforms.git_host import git_host
@@ -216,6 +217,21 @@ async def test_each_change_can_be_told_with_its_author(chat: Chat) -> None:
             "release 1 (commit abcd by Ada) was made by Ann",
             "release 2 of web was made by Ann: Night. a is changed",
         ]
+
+
+async def test_a_login_is_told_by_its_name_and_subject(chat: Chat) -> None:
+    issuer = Issuer()
+    async with notifying(chat.section(changes=True)) as agent:
+        await put(agent, "db", "n1", "passing", "critical")
+        await chat.texts(1)
+        method = {"Name": "sso", "Type": "jwt", "TokenNameFormat": "Ms ${value.name}"}
+        await agent.ok("PUT acl/auth-method", body=method | {"Config": issuer.config})
+        rule = {"AuthMethod": "sso", "BindType": "policy", "BindName": "global-management"}
+        await agent.ok("PUT acl/binding-rule", body=rule)
+        login = {"AuthMethod": "sso", "BearerToken": issuer.token("ann"), "Meta": {"user": "bob"}}
+        ann = (await agent.ok("POST acl/login", "", login))["SecretID"]
+        await release_api.apply(agent, {"web/default.yaml": "a: 1"}, ann)
+        assert (await chat.texts(2))[1] == "release 1 of web was made by Ms ann (ann)"
 
 
 @pytest.mark.slow

@@ -68,7 +68,8 @@ def _row(release: ReleaseObject) -> list[str]:
     result += ", purged" * release.purged
     author = author_text(release.author)
     if committer := release.commit_author.partition(" <")[0]:
-        author = f"{committer}, through {author}" if author else committer
+        # The caller has sent this name, so it must not look like the author.
+        author = ", ".join(filter(None, (author, f"commit by {committer}")))
     return [str(release.number), time, result, author, screen.excerpt(release.message)]
 
 

@@ -9,6 +9,7 @@ A login with a browser has two calls instead, `auth_url` and `callback`, and end
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -47,6 +48,8 @@ from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
 from registry.values.text.durations import SECOND
 from registry.values.text.quote import quote
+
+logger = logging.getLogger("registry.server.acl")
 
 #: Limits for logins, which any client may attempt: the length of the bearer token, the length of
 #: the description with its metadata, and the number of concurrent logins per auth method.
@@ -135,6 +138,13 @@ class Logins:
         )
         if isinstance(result, Refused):
             raise PermissionDenied if result.kind == "forbidden" else Rejected(result.reason)
+        logger.info(
+            "logged in: method=%s accessor=%s subject=%s name=%s",
+            method.name,
+            result.accessor_id,
+            quote(result.subject),
+            quote(result.name),
+        )
         return result
 
     @contextmanager

@@ -26,10 +26,17 @@ from registry.enums import EventAction
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import unfiltered
 from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
+from registry.state.level import state_level
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.acl import AclLink, AclRole, Policy, Token
+
+#: From this feature level, records name a login by its token's name and subject.
+LOGIN_NAMES_LEVEL: Final = 6
+
+#: How many characters of a token's name a record keeps.
+_NAME_MAX: Final = 128
 
 #: Touched by each change of a token, policy or role.
 PERMISSIONS_TOPIC: Final = table_topic("acl")
@@ -236,7 +243,7 @@ def save_token(tx: Transaction, token: Token) -> Token:
     """Store a valid token, and return it with its indexes."""
     known = _take_token(tx, token.accessor_id)
     token = tx.with_indexes(token, known)
-    note_change(tx, _token_name(token), known, token, is_routine=bool(token.auth_method))
+    note_change(tx, _event_name(tx, token), known, token, is_routine=bool(token.auth_method))
     pointer = _Pointer(fold(token.accessor_id))
     TOKENS.put(tx, token, pointer.id)
     _SECRETS.put(tx, pointer, _secret_key(token.secret_id))
@@ -251,12 +258,25 @@ def save_token(tx: Transaction, token: Token) -> Token:
 def remove_token(tx: Transaction, accessor: str) -> Token | None:
     """Delete a token and return it, or None if it is missing."""
     if (token := _take_token(tx, accessor)) is not None:
-        note_change(tx, _token_name(token), token, None, is_routine=bool(token.auth_method))
+        note_change(tx, _event_name(tx, token), token, None, is_routine=bool(token.auth_method))
     return token
 
 
-def _token_name(token: Token) -> str:
-    return f"token {token.accessor_id} {token.description}".rstrip(SPACES)
+def login_name(reader: Reader, token: Token) -> str:
+    """Return how records name a login, "NAME (SUBJECT)", or "" for any other token.
+
+    Both parts are verified claims, while the caller chooses a part of a login's description.
+    `apply` depends on this text.
+    """
+    if not token.auth_method or state_level(reader) < LOGIN_NAMES_LEVEL:
+        return ""
+    subject = token.subject or f"login by {token.auth_method}"  # Consul stores no subject
+    return subject if token.name in ("", subject) else f"{token.name[:_NAME_MAX]} ({subject})"
+
+
+def _event_name(reader: Reader, token: Token) -> str:
+    owner = login_name(reader, token) or token.description
+    return f"token {token.accessor_id} {owner}".rstrip(SPACES)
 
 
 def _take_token(tx: Transaction, accessor: str) -> Token | None:

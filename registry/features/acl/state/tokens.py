@@ -27,6 +27,7 @@ from registry.features.acl.state.validation import (
 )
 from registry.state.acl.tables import (
     LINKS_TOPIC,
+    LOGIN_NAMES_LEVEL,
     POLICIES,
     ROLES,
     TOKENS,
@@ -192,6 +193,10 @@ class UpdateToken(AclCommand[Token], tag="acl-token-update", frozen=True, kw_onl
             return Refused(f"Cannot change AuthMethod of {accessor}")
         if self.ttl_ns or token.expires_ms not in (0, known.expires_ms):
             return Refused(f"Cannot change expiration time of {accessor}")
+        if known.auth_method and state_level(tx) >= LOGIN_NAMES_LEVEL:
+            if token.name not in ("", known.name):
+                return Refused(f"Cannot change Name of {accessor}: it shows who has logged in")
+            token = replace(token, name=known.name)
         fixed = (
             "accessor_id",
             "secret_id",

@@ -85,6 +85,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     makes_release: bool = True  # False if the proposal only ends rollouts
     is_rollback: bool = False
     person: str = ""  # the author's identity, because the token may be deleted before `apply`
+    requester: Annotated[str, Since(6)] = ""  # the name of `person`
     # Whether the instances of an aborted rollout all switch back at once.
     is_immediate: bool = False
 
@@ -198,13 +199,14 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
             claims=prepared.held_claims,
             applications=tuple(each.app for each in prepared.rollouts),
             size_bytes=prepared.size_bytes,
-            source=self._source(tx),
+            source=self._source(tx, prepared),
         )
 
-    def _source(self, tx: Transaction) -> Source | None:
+    def _source(self, tx: Transaction, prepared: Prepared) -> Source | None:
         if state_level(tx) < level_3.FIELDS_LEVEL:  # a new cluster that has no level yet
             return None
-        return Source(plugin=tx.origin.identity[:128] if tx.origin else "", secrets=self.secrets)
+        plugin = tx.origin.identity[:128] if tx.origin else ""
+        return Source(plugin=plugin, secrets=self.secrets, requester=prepared.requester)
 
 
 def _has_moved(reader: Reader, prepared: Prepared) -> bool:

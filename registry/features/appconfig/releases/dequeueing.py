@@ -97,7 +97,7 @@ def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
         terms=replace(queued.terms, services=()),
     )
     if (release := releases.get_release(reader, queued.number)) and release.author:
-        attempt.caller = name_of(reader, release.author.accessor_id)
+        attempt.caller = name_of(reader, release.author.accessor_id) or release.requester
         attempt.message = release.message
     draft = attempt.load(queued.app, reader)
     draft.queue.remove(queued)

@@ -42,8 +42,10 @@ from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
 from registry.server.writing.steps import Proceed, Write, WriteStep, preparation
-from registry.state.authors import author_of
+from registry.state.acl.tables import LOGIN_NAMES_LEVEL
+from registry.state.authors import Author, author_of
 from registry.state.base import ReadOptions, Refused, Transaction
+from registry.state.level import state_level
 from registry.storage.store import Reader
 
 #: An attempt fails if another release of the same application commits first. Ten attempts let a
@@ -157,10 +159,11 @@ async def _prepare(
         name=plan.repository,
         is_rollback=bool(proposal.rollback),
         person=person_of(attempt.snapshot, attempt.permissions.accessor),
+        requester=_requester(server, command),
         is_immediate=proposal.is_immediate,
     )
     if source := draft.source:  # its author must not approve it, whoever has resumed it
-        prepared = replace(prepared, person=source.person)
+        prepared = replace(prepared, person=source.person, requester=source.requester)
         command = replace(command, commit=source.commit, commit_author=source.commit_author)
     if proposal.rollback and prepared.makes_release and not command.message:
         command = replace(command, message=f"Roll back {proposal.rollback}")
@@ -195,12 +198,21 @@ async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -
     return {}
 
 
-def _stamp(server: ServerParts, command: ApplyRelease) -> Override:
+def _author(server: ServerParts, command: ApplyRelease) -> Author | None:
     machine = server.state.machine
     tx = Transaction(machine.reader, machine.index + 1, now_ms())
     tx.origin = command.origin
-    author = astuple(found) if (found := author_of(tx)) else ()
-    return Override(name="", time_ms=tx.now_ms, author=author, message=command.message[:200])
+    return author_of(tx)
+
+
+def _requester(server: ServerParts, command: ApplyRelease) -> str:
+    is_stored = state_level(server.state.machine.reader) >= LOGIN_NAMES_LEVEL
+    return author.description if is_stored and (author := _author(server, command)) else ""
+
+
+def _stamp(server: ServerParts, command: ApplyRelease) -> Override:
+    author = astuple(found) if (found := _author(server, command)) else ()
+    return Override(name="", time_ms=now_ms(), author=author, message=command.message[:200])
 
 
 async def _encrypt(server: ServerParts, key: bytes, value: bytes) -> bytes:

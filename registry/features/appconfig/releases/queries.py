@@ -95,7 +95,8 @@ def summary_of(
         release,
         author=shown_author(permissions, release.author),
         person="",
-        source=release.source and replace(release.source, plugin=""),  # a part of the author
+        # These are parts of the author.
+        source=release.source and replace(release.source, plugin="", requester=""),
         tree="",
         claims=release.claims if may_read_claims(permissions, release.claims) else (),
         applications=apps,

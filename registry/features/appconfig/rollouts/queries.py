@@ -109,6 +109,8 @@ def _requester(permissions: Permissions, reader: Reader, app: str, release: Rele
     author = release.author
     if not (author and (may_approve(permissions, app) or shown_author(permissions, author))):
         return ""
+    if release.requester:
+        return release.requester
     if release.person == author.accessor_id:
         return author.description or author.accessor_id
     # The person is the subject of a login, or the token whose files somebody else has resumed.

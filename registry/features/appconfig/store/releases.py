@@ -33,6 +33,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     plugin: str = ""  # the plugin's identity, such as "plugin:git"; "" for other clients
     secrets: tuple[str, str] | None = None  # the profile and the version of a plugin's secrets
+    # The name of `Release.person`. It differs from the author if somebody has resumed the files.
+    requester: Annotated[str, Since(6)] = ""
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -59,6 +61,11 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.source is not None:
             return self.source.plugin
         return level_3.plugin_of(self.author.description) if self.author else ""
+
+    @property
+    def requester(self) -> str:
+        """The name of `person`, or "" if the release is from before feature level 6."""
+        return self.source.requester if self.source else ""
 
     def has_secrets(self, profile: str, version: str) -> bool:
         """Whether a plugin has made the release for this version of a profile's secrets."""

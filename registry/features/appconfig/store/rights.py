@@ -19,7 +19,7 @@ from registry.errors import PermissionDenied
 from registry.features.appconfig.files.tree import ANY
 from registry.features.appconfig.store.revisions import Override, Revision
 from registry.state.acl.declarations import validate_stored
-from registry.state.acl.tables import find_token
+from registry.state.acl.tables import find_token, login_name
 from registry.state.authors import Author, shown_author
 from registry.storage.store import Reader
 
@@ -131,9 +131,11 @@ def person_of(reader: Reader, accessor: str) -> str:
 
 
 def name_of(reader: Reader, accessor: str) -> str:
-    """Name a token for colleagues: the subject of its login, its description, or else ""."""
+    """Name a token for colleagues: its login, its description, or else ""."""
     token = find_token(reader, accessor) if accessor else None
-    return (token.subject or token.description)[:_NAME_MAX] if token else ""
+    if token is None:
+        return ""
+    return login_name(reader, token) or (token.subject or token.description)[:_NAME_MAX]
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:

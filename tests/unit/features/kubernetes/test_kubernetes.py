@@ -73,6 +73,8 @@ async def test_service_accounts_log_in(config: dict[str, str]) -> None:
         assert "Selector is invalid" in response.text
         assert await services("web") == [{"ServiceName": "web"}]
         assert await services("renamed") == [{"ServiceName": "cart"}]
+        timeline = (await agent.http.get("/v1/timeline?kind=acl")).text
+        assert USERS["web"] in timeline
         assert await services("foreign") == "Permission denied"
         for refused in ("person", "forged"):
             assert "not a valid token of a service account" in await services(refused)
