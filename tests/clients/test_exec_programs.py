@@ -452,3 +452,16 @@ def test_a_failed_restart_shows_the_output_of_the_check(agent: Client, start: St
         return " ".join(each["Problem"] for each in instances)
 
     wait_until(lambda: re.search("since its restart: .*refused", problems()), problems, seconds=60)
+
+
+def test_a_program_that_its_reload_has_killed_restarts_after_the_rollback(
+    agent: Client, start: Start
+) -> None:
+    script = f"echo $$ > pid; trap 'grep fatal b && sleep 1 && exit 3' USR1; {NOTES}"
+    start(*WORKER, "-file=b.conf=b", "-reload=kill -USR1 $(cat pid)", "--", "sh", "-c", script)
+    wait_for_instance(agent, Release=1, State="applied", Health="passing")
+    wait_for_log("started 1")
+    release(agent, "1", b="fatal", now=False)
+    assert wait_for_result(agent, 2) == "failed"
+    wait_for_log("started 1", "started 1")
+    assert Path("b").read_text() == "1"

@@ -67,6 +67,10 @@ def release(agent: Client, files: dict[str, str]) -> None:
     agent.put("/v1/release/apply", json_body={"Files": named, "Now": True})
 
 
+def roll_back() -> None:
+    subprocess.run([sys.executable, "-m", "registry", "release", "rollback", "web"], check=True)
+
+
 def wait_for_report(agent: Client, **expected: object) -> None:
     def reports() -> list[dict[str, object]]:
         return agent.get("/v1/release/status/web").json()["Instances"]
@@ -100,8 +104,10 @@ def test_nginx_reloads_under_render(agent: Client, tmp_path: Path) -> None:
     serve("return 200 one")
     once = [sys.executable, "-m", "registry", "appconfig", "render", "web", *files]
     subprocess.run(once, check=True)
+    start = *shlex.split(nginx), "-c", "nginx.conf"
     with (
-        running(*shlex.split(nginx), "-c", "nginx.conf"),
+        socket.create_server(("127.0.0.1", 0)) as taken,
+        running(*start) as server,
         running(*sidecar("render", port), "-follow", *files, *commands) as follower,
     ):
         wait_for_report(agent, Release=1, State="fetched", Health="passing", Profiles=["prod"])
@@ -116,6 +122,18 @@ def test_nginx_reloads_under_render(agent: Client, tmp_path: Path) -> None:
         serve("return 200 four")
         wait_for_report(agent, Release=4, State="fetched")
         wait_until(lambda: page() == "four", "the reload")
+
+        # A taken port passes the check and the reload, but nginx could not start with it.
+        serve(f"listen 127.0.0.1:{taken.getsockname()[1]}")
+        wait_for_report(agent, Release=5, State="fetched")
+        server.terminate()
+        server.wait()
+        roll_back()
+        wait_for_report(agent, Release=5, State="rejected", Error="reload-failed")
+        assert "return 200 four" in Path("sites/site.conf").read_text()
+        with running(*start):
+            wait_for_report(agent, Release=6, State="fetched")
+            assert page() == "four"
     assert (follower.returncode, agent.get("/v1/agent/services").json()) == (0, {})
 
 
@@ -155,27 +173,61 @@ def test_exec_signals_for_files_and_restarts_for_variables(agent: Client) -> Non
     assert not os.path.exists("hacked")
 
 
-def test_a_failed_reload_of_a_single_render_restores_the_files(agent: Client) -> None:
-    """Otherwise the next run would find nothing to do, and succeed."""
+@pytest.mark.parametrize(
+    ("reload", "left"), [("grep old out", "old"), ("false", "a: 1\n")], ids=["refuses", "is down"]
+)
+def test_a_single_render_fails_until_the_program_has_reloaded(
+    agent: Client, reload: str, left: str
+) -> None:
+    def render(command: str) -> int:
+        words = "appconfig", "render", "web", "-out=yaml=etc/out", f"-reload=cd etc; {command}"
+        return subprocess.call([sys.executable, "-m", "registry", *words])
+
     release(agent, {"default.yaml": "a: 1"})
-    Path("out").write_text("old")
-    words = "appconfig", "render", "web", "-out=out", "-reload=touch tried; false"
-    assert subprocess.call([sys.executable, "-m", "registry", *words]) == 1
-    assert Path("tried").exists()
-    assert Path("out").read_text() == "old"
+    Path("etc").mkdir()
+    Path("etc/out").write_text("old")
+    assert (render(reload), render(reload), Path("etc/out").read_text()) == (1, 1, left)
+    assert (render("true"), render("false"), os.listdir("etc")) == (0, 0, ["out"])
 
 
-def test_a_failed_reload_restores_the_files_and_is_repeated(agent: Client) -> None:
+def test_the_former_files_return_if_the_program_reloads_them(agent: Client) -> None:
     release(agent, {"default.yaml": "a: 1"})
-    with running(*sidecar("render", 1), "-follow", "-out=yaml=out", "-reload=test ! -e broken"):
+    reload = "-reload=grep 1 out || test -e mended"
+    with running(*sidecar("render", 1), "-follow", "-out=yaml=out", reload):
         wait_for_report(agent, Release=1, State="fetched")
-        Path("broken").touch()
         release(agent, {"default.yaml": "a: 2"})
         wait_for_report(agent, Release=1, State="rejected")
         wait_until(lambda: Path("out").read_text() == "a: 1\n", "the old file")
-        Path("broken").unlink()
+        Path("mended").touch()
         wait_for_report(agent, Release=2, State="fetched")
         assert Path("out").read_text() == "a: 2\n"
+
+
+@pytest.mark.parametrize("status", [0, 1], ids=["after the reload", "during the reload"])
+def test_a_rollback_restores_the_files_of_a_program_that_was_killed(
+    agent: Client, status: int
+) -> None:
+    def reloads() -> list[str]:
+        return Path("log").read_text().splitlines()
+
+    kill = f"if grep fatal out; then touch dead; exit {status}; fi"
+    words = "-follow", "-out=yaml=out", f"-reload=cat out >> log; test -e dead && exit 1; {kill}"
+    release(agent, {"default.yaml": "a: good"})
+    with running(*sidecar("render", 1), *words) as follower:
+        wait_for_report(agent, Release=1, State="fetched")
+        release(agent, {"default.yaml": "a: fatal"})
+        wait_for_report(agent, Release=2 - status, State="rejected" if status else "fetched")
+        assert Path("out").read_text() == "a: fatal\n"
+        roll_back()
+        wait_until(lambda: reloads()[-2:] == ["a: good"] * 2, lambda: str(reloads()), seconds=20)
+        count = len(reloads())
+        follower.send_signal(signal.SIGHUP)
+        wait_until(lambda: len(reloads()) > count, "the reload for the signal")
+    with running(*sidecar("render", 1), *words):  # it has a cached copy
+        wait_for_report(agent, State="rejected")
+        assert (set(reloads()[count:]), Path("out").read_text()) == ({"a: good"}, "a: good\n")
+        Path("dead").unlink()
+        wait_for_report(agent, Release=3, State="fetched")
 
 
 def test_sighup_makes_render_write_the_release_again(agent: Client) -> None:

@@ -98,16 +98,27 @@ def run(call: Invocation) -> int:
     wants_variables = allowed or call["env-prefix"] or not (call["out"] or call["file"])
     rules = VariableRules(allowed, call["env-prefix"], base) if wants_variables else None
     instance = options.instance_of(call, app, follows=not call["once"])
-    sidecar = _sidecar(call, options.target_of(call, rules, _say, starts_program=True), instance)
+    target = options.target_of(call, rules, _say, starts_program=True)
+    sidecar = _sidecar(call, target, instance)
     with _exit_on_sigterm(128 + signal.SIGTERM):
         first = _start(sidecar, _patience_s(call), reports=True, survives_rejection=True)
         with _reporting(sidecar.reporter, instance):
-            return _supervise(call, sidecar, instance, base, first)
+            return _supervise(call, sidecar, target, instance, base, first)
 
 
 def _supervise(
-    call: Invocation, sidecar: Sidecar, instance: Instance, base: dict[str, str], first: Changed
+    call: Invocation,
+    sidecar: Sidecar,
+    target: Target,
+    instance: Instance,
+    base: dict[str, str],
+    first: Changed,
 ) -> int:
+    def on_alive(is_alive: bool) -> None:
+        target.has_exited = not is_alive
+        if heartbeat:
+            heartbeat.set_running(is_alive)
+
     name = call.flags.trailing[0]
     heartbeat = _heartbeat(instance)
     has_callers = instance.service is not None and heartbeat is None
@@ -123,7 +134,7 @@ def _supervise(
         on_running=sidecar.reporter.runs,
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
         discovery=Restarts(instance, call["drain"] / 1e9, _say) if has_callers else None,
-        on_alive=heartbeat.set_running if heartbeat else lambda is_alive: None,
+        on_alive=on_alive,
     )
     if not call["once"]:
         following = call["settle"] / 1e9, events.put

@@ -15,7 +15,7 @@ from registry.cli.appconfig.last_good import LastGood
 from registry.cli.appconfig.reporting import Reporter
 from registry.cli.appconfig.source import Missing, Result, Source, Unusable, is_outage
 from registry.cli.appconfig.supervisor import Changed
-from registry.cli.appconfig.target import Target
+from registry.cli.appconfig.target import NotReloaded, Target
 from registry.client import AgentUnreachable, ApiError
 from registry.errors import RegistryError
 from registry.runtime.backoff import Backoff, retry_pause_s
@@ -83,7 +83,7 @@ class Sidecar:
     def follow(self, settle_s: float, on_change: Callable[[Changed], None]) -> None:
         """Apply each new configuration once it has been stable for `settle_s`, until `ended`.
 
-        After a failure, the previous configuration stays in place.
+        After a failure, the program keeps its configuration.
         """
         while not self.ended.is_set():
             try:
@@ -98,7 +98,7 @@ class Sidecar:
                     self._pause(error)
 
     def write_again(self) -> None:
-        """Install the last good configuration again, in case its files were edited or deleted."""
+        """Install the present configuration again, in case its files were edited or deleted."""
         with self._installing:
             if self._applied is None:
                 self._say("there is no release to write yet")
@@ -112,7 +112,11 @@ class Sidecar:
 
     def _install(self, result: Result) -> Changed:
         with self._installing:
-            change = self._target.apply(result)
+            try:
+                change = self._target.apply(result)
+            except NotReloaded:
+                self._applied = result  # its files stay, so `write_again` must not replace them
+                raise
             self._applied = result
             return change
 
@@ -128,6 +132,8 @@ class Sidecar:
         try:
             change = self._install(result)
         except Unusable as error:
+            if self._last_good and isinstance(error, NotReloaded):
+                self._last_good.save(result)  # or our next start would write the former files
             raise Unusable(f"release {result.release} is rejected: {error}", error.kind) from error
         if self._last_good:
             self._last_good.save(result)

@@ -6,7 +6,6 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -32,6 +31,10 @@ _NAMES_SHOWN_MAX: Final = 50
 #: Matches the API's JSON escapes of `<`, `>` and `&`. It also matches an escaped backslash, so that
 #: the second backslash is not taken for the start of an escape.
 _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
+
+
+class NotReloaded(Unusable):
+    """The reload has failed, and the new files stay, since the former files did not help."""
 
 
 class Output(NamedTuple):
@@ -70,12 +73,14 @@ class Target:
     #: Whether our supervisor starts the program, and restarts it for new variables.
     starts_program: bool
     say: Callable[[str], None]
+    #: Set while our supervisor waits for a change to start the program again.
+    has_exited: bool = False
     _files: Files = field(default_factory=dict)  # as last installed
     _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
     _offered: OfferedVariables = field(default_factory=dict)  # as last installed
     _changes_left_out: tuple[str, ...] = ()
     _remarks: Collection[str] = ()  # as last said
-    _owes_reload: bool = False
+    _not_reloaded: Files = field(default_factory=dict)  # the files that stayed after `NotReloaded`
 
     @property
     def parts(self) -> list[Part]:
@@ -107,8 +112,9 @@ class Target:
             else:
                 sys.stdout.buffer.write(output.content(body, texts))
                 sys.stdout.buffer.flush()
+        reloads = bool(self.reload) and not self.has_exited
         try:
-            is_new = self._install(files, variables)
+            is_new = self._install(files, variables, reloads)
         except OSError as error:
             raise Unusable(f"cannot write the files: {error}", "write-failed") from error
         self._files = files
@@ -119,12 +125,12 @@ class Target:
             result.release,
             result.digest,
             has_new_files=is_new,
-            is_reloaded=is_new and bool(self.reload),
+            is_reloaded=is_new and reloads,
             unfilled=tuple(choice.unfilled),
             changes_left_out=self._changes_left_out,
         )
 
-    def _install(self, files: Files, variables: Mapping[str, str]) -> bool:
+    def _install(self, files: Files, variables: Mapping[str, str], reloads: bool) -> bool:
         """Run -check, write the files and run -reload. Return whether the files have changed."""
         changed = changed_files(files, self.mode)
         # The disk may already be up to date because another sidecar writes the same files. So also
@@ -133,10 +139,11 @@ class Target:
         restarts = self.starts_program and variables != self._variables
         if self.check and (is_new or restarts):
             self._check(files, variables)
-        if self.reload and (is_new or self._owes_reload) and not restarts:
-            self._replace_and_reload(changed)
+        if reloads and not restarts and (is_new or self._owes_reload(files)):
+            self._replace_and_reload(files, changed)
         else:
             replace_files(changed, self.mode)
+        self._note_loaded(files)
         return is_new
 
     def _check(self, files: Files, variables: Mapping[str, str]) -> None:
@@ -146,17 +153,41 @@ class Target:
         with preview(files) as folder:
             self._run("check", self.check.replace(NEW_FILES, shlex.quote(str(folder))), variables)
 
-    def _replace_and_reload(self, changed: Files) -> None:
+    def _replace_and_reload(self, files: Files, changed: Files) -> None:
+        """If the reload fails, the former files return only if the program then reloads them.
+
+        A program that is down reloads nothing, and the former files may be why it cannot start.
+        """
         former = self._files or {path: path.read_bytes() for path in changed if path.is_file()}
         replace_files(changed, self.mode)
-        self._owes_reload = True
         try:
             self._run("reload", self.reload, {})
-        except Unusable:
-            with suppress(OSError):  # restore the old files, which a restart of the program needs
-                replace_files(former, self.mode)
-            raise
-        self._owes_reload = False
+        except Unusable as error:
+            # A retry leaves the files alone, because the program may start at any moment.
+            is_retry = files == self._not_reloaded
+            if former and former != files and not is_retry and self._reloads(former):
+                self._note_loaded(files)
+                raise
+            replace_files(changed_files(files, self.mode), self.mode)
+            self._not_reloaded = files
+            replace_files({_reload_marker(files): b""}, self.mode)
+            raise NotReloaded(f"{error}; the new files stay in place", error.kind) from error
+
+    def _reloads(self, files: Files) -> bool:
+        try:
+            replace_files(files, self.mode)
+            self._run("reload", self.reload, {})
+        except (OSError, Unusable):
+            return False
+        return True
+
+    def _owes_reload(self, files: Files) -> bool:
+        return bool(self._not_reloaded) or _reload_marker(files).exists()
+
+    def _note_loaded(self, files: Files) -> None:
+        if self.reload and self._owes_reload(files):
+            self._not_reloaded = {}
+            _reload_marker(files).unlink(missing_ok=True)
 
     def _run(self, kind: str, command: str, variables: Mapping[str, str]) -> None:
         """Run a command. Its output may quote secrets, so it goes to stderr and into no report."""
@@ -203,6 +234,12 @@ class Target:
             if changed:
                 self.say(f"changed, but not passed on to the program: {_shown(changed)}; see -env")
         self._offered = offered
+
+
+def _reload_marker(files: Files) -> Path:
+    """Return the file that tells our next run to reload, although the files are up to date."""
+    first = min(files)
+    return first.with_name(f".{first.name}.not-reloaded")
 
 
 def _text(body: bytes) -> str:
