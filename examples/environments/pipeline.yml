@@ -30,7 +30,15 @@ jobs:
       # Push this commit and not `main`, which may have moved on to a commit that staging has not tried.
       # Without --force, a late job cannot move production back.
       - name: Move the branch
-        run: git push origin "$GITHUB_SHA:refs/heads/production"
+        run: |
+          # An old job that is repeated could promote a value that main has reverted since.
+          git fetch --quiet origin main
+          changed=$(git diff --name-only "$GITHUB_SHA" FETCH_HEAD -- config)
+          if [ "$GITHUB_RUN_ATTEMPT" != 1 ] && [ -n "$changed" ]; then
+            echo "::error::The branch was not moved, because a later commit has changed config/. Repeat that commit's job."
+            exit 4
+          fi
+          git push origin "$GITHUB_SHA:refs/heads/production"
       - name: Wait until production has rolled out this commit
         env:
           REGISTRY_HTTP_TOKEN: ${{ secrets.WAIT_TOKEN }}

@@ -40,7 +40,10 @@ jobs:
     runs-on: self-hosted
     environment: production
     # A revert must not wait for the rollout that it ends. A cancelled job leaves its rollout running.
-    concurrency: {group: config, cancel-in-progress: true}
+    # A repeated job cancels nothing, because the running job may have newer files.
+    concurrency:
+      group: config
+      cancel-in-progress: ${{ github.run_attempt == 1 }}
     permissions: {contents: read}
     steps:
       - uses: actions/checkout@v4
@@ -51,5 +54,12 @@ jobs:
         # The exit status is 3 if it is rolled back. It is 4 if it needs approval: run the job again then.
         # With 5 it is served, but no instance could try it. That is only a warning here.
         run: |
+          # An old job that is repeated would bring old values back.
+          git fetch --quiet origin main
+          changed=$(git diff --name-only HEAD FETCH_HEAD -- config)
+          if [ -n "$changed" ]; then
+            echo "::notice::Nothing was applied, because a later commit has changed config/. See that commit's job."
+            exit
+          fi
           registry release apply config -m "$(echo "$MESSAGE" | head -n 1)" && exit
           test $? = 5 && echo "::warning::The release is served, but was not tried on a canary."

@@ -19,6 +19,7 @@ import pytest
 import yaml
 from registry_agent_client import SyncRegistry
 
+from registry.cli.main import main
 from registry.testing.process import wait_until
 from support.access.guarded import ROOT, GuardedThread, guarded_agent, guarded_thread
 from support.leaks.cluster import new_key, write_keys
@@ -139,20 +140,26 @@ def start(
     return cluster
 
 
-def run_pipeline(host: GitHost, clusters: dict[str, Cluster], commit: str) -> tuple[str, int]:
-    """Run the steps as a runner would. Return the last job that ran, and its exit status."""
+def run_pipeline(
+    host: GitHost, clusters: dict[str, Cluster], commit: str, attempt: int = 1
+) -> tuple[str, int]:
+    """Run the jobs of `clusters` as a runner would. Return the last job, and its exit status."""
     jobs = yaml.safe_load((EXAMPLE / "pipeline.yml").read_text())["jobs"]
     assert jobs["production"]["needs"] == "staging"
-    for name, job in jobs.items():
-        cluster = clusters[job["environment"]]
+    for name, cluster in clusters.items():
+        job = jobs[name]
+        assert job["environment"] == name
         variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "GITHUB_SHA": commit,
+            "GITHUB_RUN_ATTEMPT": str(attempt),
             "REGISTRY_HTTP_ADDR": cluster.server.address,
             "REGISTRY_HTTP_TOKEN": cluster.wait_token,
         }
         command = ["bash", "-ec", "\n".join(step.get("run", "") for step in job["steps"])]
-        if status := subprocess.call(command, cwd=host.clone, env=variables, timeout=120):
+        if status := subprocess.call(
+            command, cwd=host.checkout(commit), env=variables, timeout=120
+        ):
             return name, status
     return name, 0
 
@@ -167,8 +174,7 @@ def test_a_commit_gets_only_as_far_as_it_works(tmp_path: Path) -> None:
     with ExitStack() as stack:
         host = stack.enter_context(git_host(tmp_path))
         host.push({"config/registry.yaml": "rollout: {bake: 1s, grace: 1s}", DEFAULT: "pool: 1"})
-        host.git("remote", "set-url", "--push", "origin", str(host.bare))
-        host.git("push", "origin", "main:production")
+        host.git("branch", "production")
         chat_url = stack.enter_context(chat(said))
         staging = start(stack, host, chat_url, "staging", ["staging"])
         production = start(stack, host, chat_url, "production", ["prod", "prod"])
@@ -188,3 +194,47 @@ def test_a_commit_gets_only_as_far_as_it_works(tmp_path: Path) -> None:
         wait_until(lambda: production.running() == [2, 2], "the former release")
         (canary,) = production.harmed
         wait_for_message("production: ", fatal[:8], "Ada", canary)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
+def test_a_repeated_job_moves_production_only_to_the_newest_files(tmp_path: Path) -> None:
+    def release(cluster: Cluster, line: str) -> None:
+        flags = f"-http-addr={cluster.server.address}", f"-token={ROOT}"
+        verb, *words = line.split()
+        assert main(["release", verb, *flags, *words]) == 0
+
+    with ExitStack() as stack:
+        host = stack.enter_context(git_host(tmp_path))
+        first = host.push({DEFAULT: "price: 10"})
+        host.git("branch", "production")
+        chat_url = stack.enter_context(chat([]))
+        staging = {"staging": start(stack, host, chat_url, "staging", [])}
+        production = {"production": start(stack, host, chat_url, "production", [])}
+        both = staging | production
+
+        wrong = host.push({DEFAULT: "price: 1"})
+        assert run_pipeline(host, staging, wrong) == ("staging", 0)  # the next job is cancelled
+        release(both["staging"], "rollback web")
+        other_team = host.push({"config/jobs/default.yaml": "workers: 2"})
+        assert run_pipeline(host, both, other_team) == ("staging", 3)
+        revert = host.push({DEFAULT: "price: 10"})
+        assert run_pipeline(host, staging, revert) == ("staging", 0)
+        release(both["staging"], "resume web")
+        assert run_pipeline(host, both, other_team, attempt=2)[1] != 0
+        assert run_pipeline(host, production, wrong, attempt=2) == ("production", 4)
+        assert host.git("rev-parse", "production") == first
+
+        # A first attempt goes on, or a busy branch would never reach production.
+        policy = host.push({"config/registry.yaml": "rollout: {approval: true}"})
+        assert run_pipeline(host, production, revert) == ("production", 0)
+
+        # This job was stopped while it waited for an approval.
+        host.git("branch", "--force", "production", policy)
+        host.push({"README.md": "A commit outside the directory."})
+        server = both["production"].server
+        wait_until(lambda: len(server.ok("GET release/list")) == 3, "the release")
+        approver = server.issue('key_prefix "" { policy = "write" }').secret
+        flags = f"-http-addr={server.address}", f"-token={approver}"
+        assert main(["release", "approve", *flags, "3"]) == 0
+        assert run_pipeline(host, production, policy, attempt=2) == ("production", 0)

@@ -5,37 +5,87 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
+import pytest
 import yaml
 
 from registry.testing.process import wait_until
-from support.access.guarded import ROOT, guarded_thread
+from support.access.guarded import ROOT, GuardedThread, guarded_thread
+from support.platforms.git_host import GitHost, git_host
 
 WORKFLOW = Path(__file__).parents[2] / "examples/github-actions/config.yml"
+WEB, JOBS, MANIFEST = "config/web/default.yaml", "config/jobs/default.yaml", "config/registry.yaml"
 
 
-def test_a_job_passes_unless_the_release_is_refused(tmp_path: Path) -> None:
-    jobs = yaml.safe_load(WORKFLOW.read_text())["jobs"]
-    (tmp_path / "config/web").mkdir(parents=True)
-    (tmp_path / "config/registry.yaml").write_text("rollout: {bake: 1s}")
-    with guarded_thread(tmp_path, "server", "-server", "-bootstrap") as agent:
+class Runner(NamedTuple):
+    host: GitHost
+    agent: GuardedThread
+
+    def shell(self, script: str, directory: Path | None = None, token: str = ROOT) -> int:
         variables = {
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "REGISTRY_HTTP_ADDR": agent.address,
-            "REGISTRY_HTTP_TOKEN": ROOT,
-            "RUNNER_TEMP": str(tmp_path),
+            "REGISTRY_HTTP_ADDR": self.agent.address,
+            "REGISTRY_HTTP_TOKEN": token,
+            "RUNNER_TEMP": str(self.host.bare.parent),
             "MESSAGE": "First\n\nmore",
         }
+        return subprocess.call(["bash", "-ec", script], cwd=directory, env=variables)
 
-        def run(job: str, values: str) -> int:
-            (tmp_path / "config/web/default.yaml").write_text(values)
-            script = jobs[job]["steps"][1]["run"]
-            return subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=variables).returncode
+    def run(self, commit: str, job: str = "release") -> int:
+        script = yaml.safe_load(WORKFLOW.read_text())["jobs"][job]["steps"][1]["run"]
+        return self.shell(script, self.host.checkout(commit))
 
-        assert (run("release", "a: 1"), run("plan", "a: ["), run("plan", "a: 2")) == (0, 1, 0)
-        agent.ok("PUT agent/service/register", body={"Name": "web"})
-        wait_until(lambda: bool(agent.ok("GET catalog/service/web")), "the instance")
-        assert (run("release", "a: ["), run("release", "a: 3")) == (1, 0)
-        assert agent.ok("GET release/rollout/web")["State"] == "untried"
+    @property
+    def price(self) -> int:
+        return int(self.agent.ok("GET appconfig/web")["price"])
+
+
+@pytest.fixture
+def runner(tmp_path: Path) -> Iterator[Runner]:
+    with (
+        git_host(tmp_path) as host,
+        guarded_thread(tmp_path, "server", "-server", "-bootstrap") as agent,
+    ):
+        yield Runner(host, agent)
+
+
+def test_a_job_passes_unless_the_release_is_refused(runner: Runner, tmp_path: Path) -> None:
+    def run(job: str, values: str) -> int:
+        return runner.run(runner.host.push({WEB: values}), job)
+
+    agent = runner.agent
+    runner.host.push({MANIFEST: "rollout: {bake: 1s}"})
+    assert (run("release", "a: 1"), run("plan", "a: ["), run("plan", "a: 2")) == (0, 1, 0)
+    agent.ok("PUT agent/service/register", body={"Name": "web"})
+    wait_until(lambda: bool(agent.ok("GET catalog/service/web")), "the instance")
+    assert (run("release", "a: ["), run("release", "a: 3")) == (1, 0)
+    assert agent.ok("GET release/rollout/web")["State"] == "untried"
     assert "~ a: 1 -> 2" in (tmp_path / "plan.txt").read_text()
+
+
+@pytest.mark.slow
+def test_an_old_job_that_is_repeated_after_a_hold_applies_nothing(runner: Runner) -> None:
+    push = runner.host.push
+    assert runner.run(push({WEB: "price: 10", JOBS: "workers: 1"})) == 0
+    assert runner.run(push({WEB: "price: 1"})) == 0
+    assert runner.shell("registry release rollback web") == 0
+    assert runner.run(other_team := push({JOBS: "workers: 2"})) != 0
+    assert runner.run(push({WEB: "price: 10"})) == 0
+    assert runner.shell("registry release resume web") == 0
+    assert (runner.run(other_team), runner.price) == (0, 10)
+
+
+@pytest.mark.slow
+def test_a_job_that_is_repeated_for_its_approval_passes(runner: Runner) -> None:
+    push = runner.host.push
+    assert runner.run(push({WEB: "price: 10"})) == 0
+    commit = push({WEB: "price: 11", MANIFEST: "rollout: {approval: true}"})
+    assert (runner.run(commit), runner.price) == (1, 10)
+    push({"README.md": "A commit outside the directory."})
+    assert runner.run(commit) != 0  # it is not skipped
+    approver = runner.agent.issue('key_prefix "" { policy = "write" }').secret
+    assert runner.shell("registry release approve 2", token=approver) == 0
+    assert (runner.run(commit), runner.price) == (0, 11)

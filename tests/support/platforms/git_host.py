@@ -6,6 +6,7 @@ import base64
 import os
 import ssl
 import subprocess
+import tempfile
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -64,6 +65,13 @@ class GitHost:
     def force_push(self, commit: str) -> str:
         self.git("update-ref", "refs/heads/main", commit)
         return commit
+
+    def checkout(self, commit: str) -> Path:
+        """Return a new clone at this commit, as a CI job gets it. It needs no password."""
+        path = Path(tempfile.mkdtemp(dir=self.bare.parent))
+        self.git("clone", "--no-checkout", str(self.bare), str(path))
+        self.git("-C", str(path), "checkout", "--detach", commit)
+        return path
 
     def settings(self, **more: object) -> dict[str, Any]:
         """The settings of `registry-git` for this repository."""
