@@ -275,7 +275,10 @@ class Fleet(NamedTuple):
         self.wait(lambda: self.has(5), "the former release")
 
     def completes(
-        self, change: dict[str, str], serving_min: int, seen: str = "applied it and stayed healthy"
+        self,
+        change: dict[str, str],
+        serving_min: int,
+        seen: str = "reported it as applied and passed",
     ) -> None:
         good = self.roll_out(change, serving_min, Bake="200ms", Grace="1h")
         assert f"{self.size} of {self.size} instances {seen}" in good["Reason"], good
@@ -310,7 +313,7 @@ def test_rollouts_to_spring(spring_application: Path, site: AppAgent) -> None:
         urls = [f"http://127.0.0.1:{each}/actuator/health/readiness" for each in ports]
         fleet.wait(lambda: all(fleet.client.get(it).is_success for it in urls), "readiness")
         fleet.rolls_back("many", "failed a check")
-        fleet.completes(CHANGE, serving_min=2, seen="fetched it and stayed healthy")
+        fleet.completes(CHANGE, serving_min=2, seen="fetched it and passed")
 
 
 WSGI = """
@@ -375,7 +378,7 @@ def test_rollouts_to_programs_that_restart(site: AppAgent, monkeypatch: pytest.M
         fleet.rolls_back("many", "rejected it", grace="1h")
         fleet.rolls_back("0", "failed a check")
         # One restarts at a time, but a round of requests can meet two restarts.
-        seen = "applied it, but only the port was checked"
+        seen = "reported it as applied, but only the port was checked"
         fleet.completes(CHANGE, serving_min=3, seen=seen)
         fleet.completes(CHANGE | {"shop.xml": "<unread/>"}, serving_min=5, seen=seen)
 

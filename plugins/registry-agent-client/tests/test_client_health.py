@@ -119,7 +119,7 @@ async def test_a_rollout_says_if_only_the_heartbeat_has_passed(
         await until(is_known)
         release("size: 0")
         await until(reason)
-        assert ("stayed healthy" if has_check else "accepted the values") in reason()
+        assert ("passed the last check" if has_check else "accepted the values") in reason()
     number = agent.get(f"/v1/release/rollout/{name}").json()["Release"]
     assert main(["release", "wait", str(number), f"-http-addr={agent.settings.address}"]) == 0
     assert "): applied the release\n" in capsys.readouterr().out

@@ -221,7 +221,7 @@ def test_the_life_of_an_instance(agent: Client, port: int, command: str) -> None
         workers_with("hi", send)
         release(agent, "greeting: hey", bake="1s")
         wait_until(lambda: state_of(3) == "promoted", "the end of the rollout", seconds=90)
-        assert reason().startswith("1 instance applied it and stayed healthy")
+        assert reason().startswith("1 instance reported it as applied and passed")
 
         release(agent, "greting: misspelt")
         wait_until(lambda: state_of(4) == "failed", "the release to be taken back", seconds=90)

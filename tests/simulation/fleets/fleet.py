@@ -6,7 +6,17 @@ import asyncio
 import itertools
 
 from simulation.fleets.oracle import SLACK_S, Oracle
-from simulation.fleets.programs import EXITS, FAILS, HANGS, KINDS, SYMPTOMS, Habits, Poison, Program
+from simulation.fleets.programs import (
+    EXITS,
+    FAILS,
+    HANGS,
+    KINDS,
+    SYMPTOMS,
+    WARNS,
+    Habits,
+    Poison,
+    Program,
+)
 from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, Site, Tags
 from simulation.fleets.week import EVENTS, end_events
 
@@ -44,7 +54,7 @@ class Fleet:
         rng = self.rng
         start_s = rng.choice((0, 0, 3, GRACE_S - CHECK_S - 2))
         has_agent = rng.random() < 0.9
-        look = rng.choice((FAILS, FAILS, EXITS, HANGS if has_agent else FAILS))
+        look = rng.choice((FAILS, FAILS, WARNS, EXITS, HANGS if has_agent else FAILS))
         return Habits(rng.choices(KINDS, (8, 6, 4, 1))[0], start_s, look, has_agent)
 
     async def start(self) -> None:

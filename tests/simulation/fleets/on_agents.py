@@ -13,7 +13,7 @@ from registry.values.catalog import PASSING, SERF_CHECK_ID
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import Reply
-from simulation.fleets.programs import EXITS, HANGS, REPORTS, SILENT, Program
+from simulation.fleets.programs import EXITS, HANGS, REPORTS, SILENT, WARNS, Program
 from simulation.fleets.site import APP, BAKE_S, CHECK_S, GRACE_S, TIMEOUT_S, Answer, Site, Tags
 
 
@@ -62,9 +62,8 @@ class AgentSite(Site):
                 is_registered = True
                 continue
             elif looks not in (EXITS, HANGS):
-                reply = await self._put(
-                    agent, f"agent/check/{'fail' if looks else 'pass'}/service:{name}"
-                )
+                verb = {"": "pass", WARNS: "warn"}.get(looks, "fail")
+                reply = await self._put(agent, f"agent/check/{verb}/service:{name}")
                 is_registered = reply.status != 500  # the agent has lost its data directory
             news.set()
             await is_set_within(program.changed, CHECK_S / self.speed)

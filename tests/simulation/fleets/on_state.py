@@ -28,7 +28,7 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import get_check
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check, Service
 from simulation.fleets.fleet import ORDINARY_SIZE_MAX, SIZE_MAX, Fleet
-from simulation.fleets.programs import EXITS, FAILS, REPORTS, SILENT, Program
+from simulation.fleets.programs import EXITS, FAILS, REPORTS, SILENT, WARNS, Program
 from simulation.fleets.site import APP, CHECK_S, Answer, Site, Tags
 from simulation.world.process import Process
 from support.agents.state import START_MS, newest_replica
@@ -156,7 +156,7 @@ class StateSite(Site):
                 due_s = math.inf
             if due_s == math.inf:
                 asked = max((it for _, it in self._replica.ask(AskedChecks(node=name))), default=0)
-                if asked and not program.looks:
+                if asked and program.looks in ("", WARNS):
                     due_s = self.now_s + self._rng.uniform(0, program.heartbeat_s)
             if self._new_status(program):
                 due_s = min(due_s, self.now_s + self._rng.uniform(0, CHECK_S - 1))
@@ -169,9 +169,8 @@ class StateSite(Site):
         return check.status if check else ""
 
     def _new_status(self, program: Program) -> str:
-        status = {"": WARNING if program.has_warning else PASSING, FAILS: CRITICAL}.get(
-            program.looks, ""
-        )
+        working = WARNING if program.has_warning else PASSING
+        status = {"": working, WARNS: WARNING, FAILS: CRITICAL}.get(program.looks, "")
         return "" if status == self._status(program) else status
 
     def _register(self, program: Program) -> None:
@@ -211,7 +210,7 @@ class StateSite(Site):
         name = program.name
         if status := self._new_status(program):
             self._put_check(name, status)
-        if asked and not program.looks:
+        if asked and program.looks in ("", WARNS):
             self._write(ConfirmChecks(node=name, service=APP, instances=((name, asked),)))
 
     async def fetch(self, program: Program, known: Answer | None) -> Answer:

@@ -18,6 +18,8 @@ REPORTS, FETCHES, SILENT, ONCE = KINDS = "reports", "fetches", "silent", "once"
 #: A harmed program fails its check, deregisters, stops the heartbeats of a long TTL, fails and
 #: recovers in turns, or refuses the value. One that cannot report a refusal fails instead.
 FAILS, EXITS, HANGS, LOOPS, REJECTS = SYMPTOMS = "fails", "exits", "hangs", "loops", "rejects"
+#: A script check that exits with 1 while its program starts gives a warning.
+WARNS = "warns"
 
 
 @dataclass(frozen=True)
@@ -66,7 +68,7 @@ class Program:
 
     @property
     def looks(self) -> str:
-        """`FAILS`, `EXITS`, `HANGS`, or "" while it works."""
+        """`FAILS`, `EXITS`, `HANGS`, `WARNS`, or "" while it works."""
         if self.is_removed or not self.got.tag:
             return EXITS
         if self.is_starting:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from registry.features.appconfig.rollouts.fleet import Candidate
 from registry.features.appconfig.rollouts.records import LEFT, Instance, Rollout, Trial
+from registry.values.catalog import PASSING
 
 T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
@@ -96,7 +97,8 @@ def _eligible(
 ) -> list[Candidate]:
     """Return the instances that may get the release next, best first.
 
-    Instances that run a replaced release come first, especially if that release made them fail. New
+    Instances that run a replaced release come first, especially if that release made them fail or
+    warn. Then come passing instances, because an older warning would hide a new warning. New
     instances are preferred, because a deployment is least likely to replace them. Ties are broken
     in a different order for each release.
     """
@@ -110,9 +112,12 @@ def _eligible(
     def rank(each: Candidate) -> tuple[int | bytes, ...]:
         it = each.instance
         order = hashlib.sha256(f"{rollout.salt} {it.node} {it.id}".encode()).digest()
-        number = earlier[it.place].number if it.place in earlier else 0
-        harm = -number, each.is_serving, each.health in LEFT
-        return *harm, not it.has_checks, not it.is_attested, not it.is_new, order
+        trial = earlier.get(it.place)
+        number = trial.number if trial else 0
+        has_new_warning = trial is not None and trial.has_new_warning
+        harm = -number, each.is_serving, each.health in LEFT, not has_new_warning
+        weakness = not it.has_checks, each.health != PASSING, not it.is_attested
+        return *harm, *weakness, not it.is_new, order
 
     return sorted((each for place, each in found.items() if place not in taken), key=rank)
 

@@ -245,8 +245,9 @@ def _is_restarting(groups: Sequence[Group], terms: Terms, watch: Stopwatch) -> b
 
 
 def _is_stable(trial: Trial, terms: Terms, watch: Stopwatch) -> bool:
+    """Whether an instance has restarted. A script check often warns while its program starts."""
     instance = trial.instance
-    if not trial.is_ready:
+    if not trial.is_ready or trial.has_new_warning:
         return False
     if not instance.follows or (trial.has_applied and instance.is_attested):
         return True
@@ -373,14 +374,15 @@ def _return_more(
 ) -> Advance | None:
     """Choose the next instances that return to the current release.
 
-    An unhealthy instance is switched at once. Healthy instances follow in batches. Each batch waits
-    until the previous one has restarted, for at most the grace period. If the rollback has left a
-    secret in its rollout, that rollout goes on afterwards.
+    An unhealthy instance is switched at once. The others follow in batches, beginning with those
+    that have a new warning. Each batch waits until the previous one has restarted, for at most the
+    grace period. If the rollback has left a secret in its rollout, that rollout goes on afterwards.
     """
     terms = rollout.terms
     known = {each.instance.place: each.instance for each in fleet}
     sizes = Counter(each.instance.group for each in fleet if each.is_serving)
     staying = [each for each in trials if each.number != rollout.target_of(each)]
+    staying.sort(key=lambda each: not each.has_new_warning)
     restarting = {
         each.instance.group[0]
         for each in trials
@@ -442,21 +444,22 @@ def _observations(trials: Sequence[Trial], fleet: Sequence[Candidate], terms: Te
     healthy = [each for each in serving if each.health == PASSING]
     listening = {each.instance.place for each in fleet if each.has_only_port_check}
     by_port = [each for each in healthy if each.instance.place in listening]
-    others = [each for each in healthy if each.instance.place not in listening]
+    others = [it for it in healthy if it.instance.has_checks and it.instance.place not in listening]
     applied = sum(each.has_applied for each in others)
     fetched = sum(each.has_release for each in others) - applied
     untested = {each.instance.place for each in fleet if each.has_only_heartbeat}
-    by_heartbeat = [it for it in healthy if it.has_release and it.instance.place in untested]
+    by_heartbeat = [it for it in others if it.has_release and it.instance.place in untested]
     accepted = sum(each.has_applied for each in by_heartbeat)
+    applied_by_port = sum(each.has_applied for each in by_port)
     fetched_untested = len(by_heartbeat) - accepted
     counts = {
-        "applied it and stayed healthy": applied - accepted,
+        "reported it as applied and passed the last check": applied - accepted,
         "accepted the values, but had only a heartbeat": accepted,
-        "fetched it and stayed healthy": fetched - fetched_untested,
+        "fetched it and passed the last check": fetched - fetched_untested,
         "fetched it, but had only a heartbeat": fetched_untested,
-        "stayed healthy, but did not report it": len(others) - applied - fetched,
-        "applied it, but only the port was checked": sum(it.has_applied for it in by_port),
-        "got it, but only the port was checked": sum(not it.has_applied for it in by_port),
+        "passed the last check, but did not report it": len(others) - applied - fetched,
+        "reported it as applied, but only the port was checked": applied_by_port,
+        "got it, but only the port was checked": len(by_port) - applied_by_port,
         "had no check that could show a failure": sum(not it.instance.has_checks for it in healthy),
         "got it, but had a warning": len(serving) - len(healthy),
         "did not end up healthy with it": len(trials) - len(serving),

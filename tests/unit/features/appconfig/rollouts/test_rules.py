@@ -161,12 +161,23 @@ def test_the_first_step_takes_one_instance_of_each_profile() -> None:
 
 @pytest.mark.parametrize(
     ("report", "words"),
-    [({}, "1 instance applied it"), ({"is_fetch": True}, "1 instance fetched it")],
+    [
+        ({}, "1 instance reported it as applied and passed the last check ("),
+        ({"is_fetch": True}, "1 instance fetched it and passed the last check ("),
+    ],
 )
 def test_the_result_says_what_was_observed(report: dict[str, bool], words: str) -> None:
     reason = trying(1, 600, **report).rollout.reason
     assert reason.startswith(words)
     assert reason.endswith("may need a restart to use the new values") == bool(report)
+
+
+def test_the_result_claims_no_check_for_an_instance_that_has_none() -> None:
+    site = WebFleet(1)
+    site.replica.apply(Deregister(node="i0", check_id="alive"))
+    site.release()
+    assert site.run(600) is State.PROMOTED
+    assert site.rollout.reason.startswith("1 instance had no check that could show a failure (")
 
 
 @pytest.mark.parametrize("check_id", ["alive", "second"], ids=["alone", "beside another check"])
@@ -178,7 +189,7 @@ def test_a_heartbeat_alone_shows_only_that_the_values_were_accepted(check_id: st
     site.run(600)
     reason = site.rollout.reason
     is_alone = check_id == "alive"
-    assert reason.startswith(f"{2 - is_alone} of 2 instances applied it and stayed healthy")
+    assert reason.startswith(f"{2 - is_alone} of 2 instances reported it as applied and passed")
     assert ("1 of 2 instances accepted the values" in reason) == is_alone
     assert ('health="/path"' in reason) == is_alone
 
@@ -257,6 +268,38 @@ def test_a_new_warning_confirms_no_step(statuses: list[str], is_replaced: bool) 
         site.release()
     assert (site.run(600), len(site.holders(1))) == (State.UNCONFIRMED, 2)
     assert site.rollout.reason == "in step 1, 1 instance had a new warning that did not end in time"
+
+
+@pytest.mark.parametrize("warned", ["i0", "i1"])
+@pytest.mark.parametrize(
+    ("status", "state"), [(PASSING, State.PROMOTED), (WARNING, State.UNCONFIRMED)]
+)
+def test_a_passing_instance_is_the_canary(warned: str, status: str, state: State) -> None:
+    site = WebFleet(2)
+    site.set(warned, WARNING)
+    site.release()
+    assert site.holders(1) == [warned]
+    site.set_all(site.holders(), status)
+    assert site.run(600) is state
+
+
+@pytest.mark.parametrize("warned", ["i0", "i1"])
+def test_a_later_release_begins_on_the_instance_with_a_new_warning(warned: str) -> None:
+    site = trying(2, 130)
+    site.set(warned, WARNING)
+    site.release()
+    assert site.holders(3) == [warned]
+
+
+@pytest.mark.parametrize("status", [CRITICAL, WARNING])
+def test_a_step_waits_for_instances_that_restart(status: str) -> None:
+    site = WebFleet(8, is_fetch=True)
+    site.release(terms=Terms(steps=("all",)).over(DEFAULT_TERMS))
+    site.set_all(first := site.holders(), status)
+    site.run(15)
+    assert site.holders() == first
+    site.set_all(first, PASSING)
+    assert site.run(600) is State.PROMOTED
 
 
 @pytest.mark.parametrize("warning_s", [100, 300])
@@ -526,6 +569,33 @@ def test_a_rollback_is_paced_unless_it_is_immediate(
     assert restarts_together(site, 2) == batches
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "returned"),
+    [(PASSING, CRITICAL, 2), (PASSING, WARNING, 2), (WARNING, WARNING, 4)],
+    ids=["critical", "new warning", "old warning"],
+)
+def test_a_rollback_waits_for_instances_that_restart(
+    before: str, after: str, returned: int
+) -> None:
+    site = trying(8, 600, is_fetch=True)
+    site.set_all(site.health, before)
+    site.release(State.APPLIED, rollback_of=1)
+    site.set_all(site.holders(3), after)
+    site.run(15)
+    assert len(site.holders(3)) == returned
+    site.run(4 * 30)  # each batch waits for the grace time at most
+    assert not site.holders()
+
+
+@pytest.mark.parametrize("warned", ["i0", "i1"])
+def test_an_instance_with_a_new_warning_returns_before_the_one_that_works(warned: str) -> None:
+    site = trying(2, 130)
+    site.set(warned, WARNING)
+    site.replica.apply(ApplyRelease(prepared=Prepared(makes_release=False, ended=("web",))))
+    site.run(15)
+    assert site.holders(1) == [warned]
+
+
 def test_instances_that_do_not_recover_delay_the_return_by_the_grace_time() -> None:
     site = trying(5, 250)
     site.set("i0", CRITICAL)
@@ -588,7 +658,7 @@ def test_the_result_says_if_only_the_port_was_checked(kinds: list[str], is_weak:
     assert site.run(1000) is State.PROMOTED
     text = site.rollout.why.text("web")
     assert ("only the port was checked" in text, "-health" in text) == (is_weak, is_weak)
-    assert ("stayed healthy" in text) != is_weak
+    assert ("passed the last check" in text) != is_weak
 
 
 @pytest.mark.parametrize("exits", [True, False])
