@@ -5,6 +5,7 @@ Servers send some of these to other agents, so a change may need a feature level
 
 from typing import Annotated, Any
 
+import msgspec
 from msgspec import UNSET
 
 from registry.api_objects.base import ApiObject, AuthorObject
@@ -111,12 +112,12 @@ class ApplicationObject(ApiObject, frozen=True):
     unclaimed: bool
     overrides: int
     rollout: UnfinishedObject | None
-    paused_by: Annotated[str, Since(3)] = ""
+    hold_cause: Annotated[str, Since(3)] = msgspec.field(default="", name="PausedBy")
     guarded_by: Annotated[str, Since(4)] = ""
 
     @property
     def held_by(self) -> str:
-        return self.paused_by or self.guarded_by
+        return self.hold_cause or self.guarded_by
 
 
 class RepositoryObject(ApiObject, frozen=True):

@@ -106,7 +106,7 @@ class RolloutObject(ApiObject, frozen=True):
     phase: Literal["starting", "baking", "confirming", "returning", ""]
     until: str
     paused: bool
-    held: str
+    wait_reason: str = msgspec.field(name="Held")
     requested_by: str
     may_approve: bool
     taken: int

@@ -253,7 +253,7 @@ def test_one_huge_release_removes_none_of_another_team() -> None:
 def test_the_applications_that_a_release_names_take_room() -> None:
     replica = newest_replica()
     claims = tuple(f"a{at}" for at in range(30_000))
-    assert [store(replica, "loud", held_claims=claims) for _ in range(3)] == [[1], [1, 2], [2, 3]]
+    assert [store(replica, "loud", owned_claims=claims) for _ in range(3)] == [[1], [1, 2], [2, 3]]
 
 
 async def test_a_team_that_applies_a_shared_directory_is_told_to_name_its_application(

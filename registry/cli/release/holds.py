@@ -19,14 +19,14 @@ def hold_advice(call: Invocation, held: ApplicationObject) -> str:
         return plan.stopped[0].reason
     if not plan.applications:
         return f"{app} has its newest files, but {still_held_text(app, held.held_by)}"
-    if plan.applications[0].action == "continues" and not held.paused_by:
+    if plan.applications[0].action == "continues" and not held.hold_cause:
         return f"The hold of {app} ends when its resumed files are served"
     return Reason("paused", held.held_by).text(app)
 
 
 def has_newer_correction(call: Invocation, held: ApplicationObject) -> bool:
     """Whether files have come since the last `resume`, and this `resume` may release them."""
-    if not (held.guarded_by and held.paused_by):
+    if not (held.guarded_by and held.hold_cause):
         return False
     plan = _plan_of(call, {"Resume": held.name, "Force": call["force"]})
     return plan is not None and bool(plan.applications)

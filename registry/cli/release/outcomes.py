@@ -111,8 +111,8 @@ def progress_text(rollout: RolloutObject) -> str:
     text += f": release {number} is on {holders}"
     if rollout.paused:
         return f"{text}; paused until `registry release resume {app}`"
-    if rollout.held:
-        return f"{text}; waiting: {rollout.held}"
+    if rollout.wait_reason:
+        return f"{text}; waiting: {rollout.wait_reason}"
     text += f"; {_PHASES.get(rollout.phase, rollout.phase)}"
     if failing := [each for each in rollout.instances if each.health == "critical"]:
         text += f", {failing[0].instance} is critical"
@@ -185,8 +185,8 @@ class Follower:
                 text = f"{text}, {screen.span(round(left.total_seconds()))} left"
                 wait_s = 1
             # Without a terminal, print a line for each phase and not for each instance.
-            news = rollout.state, rollout.steps, rollout.phase, rollout.paused, rollout.held
-            has_begun = rollout.taken or rollout.held or state_of(rollout) != "running"
+            news = rollout.state, rollout.steps, rollout.phase, rollout.paused, rollout.wait_reason
+            has_begun = rollout.taken or rollout.wait_reason or state_of(rollout) != "running"
             if self._is_live or (has_begun and news != logged):
                 self._show(text)
                 logged = news
@@ -230,8 +230,8 @@ class Follower:
         apps = [each.application for each in standings]
         if state == "running" and len(apps) == 1:
             rollout, _ = self._read_rollout(apps[0], release=self._number)
-            if rollout.held and not rollout.taken:
-                sentence = f"is queued: {rollout.held}"
+            if rollout.wait_reason and not rollout.taken:
+                sentence = f"is queued: {rollout.wait_reason}"
         by_reason: dict[str, list[str]] = defaultdict(list)
         for each in standings:
             has_reason = state not in ("waiting", "running", "withdrawn", "removed")

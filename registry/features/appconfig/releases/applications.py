@@ -28,7 +28,7 @@ from registry.features.appconfig.store.releases import TOPIC, get_release, may_s
 from registry.features.appconfig.store.repositories import (
     REPOSITORIES,
     claimant_of,
-    held_claims,
+    owned_claims,
 )
 from registry.features.appconfig.store.rights import (
     folder_of,
@@ -103,7 +103,7 @@ def _application(
         time=shown_time(release.time_ms) if release else "",
         message=release.message if release else "",
         behind=is_listed and stays_behind(reader, current),
-        paused_by=current.paused_by if is_listed else "",
+        hold_cause=current.hold_cause if is_listed else "",
         guarded_by=current.guarded_by if is_listed else "",
         unclaimed=is_listed and claimant_of(reader, app) != current.repository,
         overrides=sum(not each.secret for each in revision.overrides) if is_listed else 0,
@@ -147,9 +147,9 @@ class ListRepositories(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[RepositoryObject, None, int]:
         for each in REPOSITORIES.scan(reader):
-            held = held_claims(reader, each)
-            claims = [claim for claim in held if may_read_claims(permissions, [claim])]
-            if claims or (not held and may_read_claims(permissions, each.claims)):
+            owned = owned_claims(reader, each)
+            claims = [claim for claim in owned if may_read_claims(permissions, [claim])]
+            if claims or (not owned and may_read_claims(permissions, each.claims)):
                 head = get_release(reader, each.head)
                 about = "", "", ""
                 if head and may_see(permissions, head):

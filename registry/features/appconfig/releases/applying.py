@@ -92,7 +92,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""  # the repository's name
     repository: Repository | None = None  # the repository with its new claims
     tree: str = ""  # the id of the new `Tree`, if the whole directory is released
-    held_claims: tuple[str, ...] = ()
+    owned_claims: tuple[str, ...] = msgspec.field(default=(), name="held_claims")
     claims: dict[str, tuple[str, str]] = {}  # claimed name or prefix -> (old, new) repository
 
     # New `Current` rows, for applications that get their own revision, stay on old files because
@@ -118,8 +118,8 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     dequeued: Annotated[int, Since(2)] = 0
     #: Whether files are applied by hand over a followed branch, whose commit they then overtake.
     is_by_hand: Annotated[bool, Since(2)] = False
-    #: Application -> its new `Current.paused_by`.
-    pauses: Annotated[dict[str, str], Since(3)] = {}
+    #: Application -> its new `Current.hold_cause`.
+    holds: Annotated[dict[str, str], Since(3)] = msgspec.field(default={}, name="pauses")
     #: Application -> its new `Current.guarded_by`.
     guards: Annotated[dict[str, str], Since(4)] = {}
 
@@ -178,8 +178,8 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
         for app, guarded_by in prepared.guards.items():  # files that are served at once end it
             put_resumed_hold(tx, app, guarded_by)
         _begin_rollouts(tx, prepared, number or prepared.dequeued)
-        for app, paused_by in prepared.pauses.items():
-            put_hold(tx, app, paused_by)
+        for app, hold_cause in prepared.holds.items():
+            put_hold(tx, app, hold_cause)
         if number or prepared.continuations:
             make_room(tx)
         return Outcome(number)
@@ -196,7 +196,7 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
             commit_author=self.commit_author,
             repository=prepared.name,
             tree=prepared.tree,
-            claims=prepared.held_claims,
+            claims=prepared.owned_claims,
             applications=tuple(each.app for each in prepared.rollouts),
             size_bytes=prepared.size_bytes,
             source=self._source(tx, prepared),
@@ -350,7 +350,9 @@ def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
         old = CURRENT.get(tx, row.app) or row  # this command may just have changed the row
         if row.app in moved:  # `last_head` refers to a release of the previous repository
             old = replace(old, last_head=0)
-        put_current(tx, replace(old, repository=row.repository, is_held=row.is_held))
+        put_current(
+            tx, replace(old, repository=row.repository, keeps_valid_files=row.keeps_valid_files)
+        )
     for app in prepared.freed:
         delete_current(tx, app)
 

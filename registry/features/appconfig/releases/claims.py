@@ -61,8 +61,8 @@ class Ownership(msgspec.Struct, frozen=True):
         return cls(name, before, after, rows, frozenset(taken | (asserted & others.keys())))
 
     @property
-    def held(self) -> list[str]:
-        """Return the claims that the repository holds after the release."""
+    def owned(self) -> list[str]:
+        """Return the claims that the repository owns after the release."""
         return sorted(claim for claim, holder in self.after.items() if holder == self.repository)
 
     @property

@@ -30,7 +30,7 @@ from registry.features.appconfig.store.commits import COMMITS, Commit, last_comm
 from registry.features.appconfig.store.current import CURRENT, Current, current_of, revision_of
 from registry.features.appconfig.store.objects import get_revision, get_tree
 from registry.features.appconfig.store.releases import RELEASES, get_release, part_of
-from registry.features.appconfig.store.repositories import get_repository, held_claims
+from registry.features.appconfig.store.repositories import get_repository, owned_claims
 from registry.features.appconfig.store.rights import (
     folder_of,
     may_read_claims,
@@ -103,7 +103,7 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
 
 
 def _claims_of(reader: Reader, repository: str) -> list[str]:
-    return held_claims(reader, get_repository(reader, repository)) or [ANY]
+    return owned_claims(reader, get_repository(reader, repository)) or [ANY]
 
 
 def _may_see(permissions: Permissions, reader: Reader, repository: str) -> bool:
@@ -143,7 +143,7 @@ def _result(
 
 def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]:
     repository = get_repository(reader, commit.repository)
-    claims = held_claims(reader, repository)
+    claims = owned_claims(reader, repository)
     tree = directory_of(reader, commit.repository, commit.head)
     if not (tree.files and claims):
         yield CommitStandingObject("", CommitState.OVERTAKEN, "other files have replaced it")
@@ -204,7 +204,7 @@ def _standing(
             if each.is_queued and each.state is State.RUNNING:
                 reason = f"it waits for the rollout of release {pending.number}" if pending else ""
                 return CommitStandingObject(
-                    app, CommitState.QUEUED, each.held or reason, each.number
+                    app, CommitState.QUEUED, each.wait_reason or reason, each.number
                 )
             state = CommitState.PAUSED if each.is_paused else CommitState.RUNNING
             state = CommitState.WAITING if each.state is State.WAITING else state

@@ -65,10 +65,12 @@ async def run_queues(server: ServerParts) -> None:
 def _due_applications(reader: Reader) -> tuple[list[str], list[Topic]]:
     """Also return the topics of the instances for whose recovery some files wait."""
     rows = [each for each in CURRENT.scan(reader) if each.queue]
-    held = [it for it in rows if any(each.held for each in queued_rollouts(reader, it.app))]
-    services = sorted({name for each in held for name in member_services(reader, each)})
+    waiting = [
+        it for it in rows if any(each.wait_reason for each in queued_rollouts(reader, it.app))
+    ]
+    services = sorted({name for each in waiting for name in member_services(reader, each)})
     due = [each.app for each in rows if next_in_queue(reader, each.app)]
-    return due, [*map(service_topic, services), *(reports_topic(each.app) for each in held)]
+    return due, [*map(service_topic, services), *(reports_topic(each.app) for each in waiting)]
 
 
 async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepared | None:

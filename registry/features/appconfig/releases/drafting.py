@@ -50,7 +50,7 @@ from registry.features.appconfig.store.objects import (
     packed_object,
 )
 from registry.features.appconfig.store.releases import get_release
-from registry.features.appconfig.store.repositories import get_repository, head_of, held_claims
+from registry.features.appconfig.store.repositories import get_repository, head_of, owned_claims
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.rights import (
     claim_prefix,
@@ -251,8 +251,8 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
                 f"secrets, apply again after that with -prune -app={app}"
             )
     broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
-    held = (app for app, row in ownership.rows.items() if row.is_held)
-    for app in sorted(filter(ownership.owns, {*broken, *held}.difference(known))):
+    kept = (app for app, row in ownership.rows.items() if row.keeps_valid_files)
+    for app in sorted(filter(ownership.owns, {*broken, *kept}.difference(known))):
         _pin_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
 
 
@@ -313,12 +313,12 @@ def _claim(
     ownership = Ownership.of(old, claims, asserted, reader)
     advised = (
         (
-            partial(attempt.validate_stored_right, held_claims(reader, old)),
+            partial(attempt.validate_stored_right, owned_claims(reader, old)),
             "to release only your own application, add -app=NAME; "
             "if this is another directory, name it with -repository",
         ),
         (
-            partial(attempt.validate_right, ownership.held),
+            partial(attempt.validate_right, ownership.owned),
             f"list the directory's applications under `applications:` in {MANIFEST}",
         ),
     )
@@ -332,8 +332,8 @@ def _claim(
         raise Conflict(ownership.conflict_text())
     draft.repository, draft.new_repository = old, replace(old, claims=claims)
     draft.old_tree = get_tree(reader, old.tree)
-    draft.held_claims, draft.claims = ownership.held, ownership.changes
-    attempt.plan.claims = sorted({*ownership.held, *ownership.changes})
+    draft.owned_claims, draft.claims = ownership.owned, ownership.changes
+    attempt.plan.claims = sorted({*ownership.owned, *ownership.changes})
     attempt.plan.taken_over = sorted(ownership.taken)
     return ownership
 
@@ -372,7 +372,9 @@ def _pin_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
     if content.errors:
         draft.new = Revision(content)
         if draft.old.content.files:
-            draft.row = replace(draft.current, repository=attempt.proposal.repository, is_held=True)
+            draft.row = replace(
+                draft.current, repository=attempt.proposal.repository, keeps_valid_files=True
+            )
 
 
 def draft_removal(attempt: Attempt, reader: Reader) -> None:
@@ -385,7 +387,7 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
     attempt.validate_stored_right(own)
     for app in own:
         draft = attempt.load(app, reader)
-        if draft.current.is_held:
+        if draft.current.keeps_valid_files:
             draft.row = None
         else:
             draft.new = EMPTY

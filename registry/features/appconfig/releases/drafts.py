@@ -78,7 +78,7 @@ class AppDraft(msgspec.Struct):
     # The outcome, which `judging.Judge` fills in
     rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
-    paused_by: str | None = None  # the new `Current.paused_by`, if it changes
+    hold_cause: str | None = None  # the new `Current.hold_cause`, if it changes
     guarded_by: str | None = None  # likewise
     waits_for_resume: bool = False  # whether the files are kept back
     overrules_queue: bool = False
@@ -99,7 +99,7 @@ class AppDraft(msgspec.Struct):
         if pending and pending.state is State.RUNNING and not is_immediate:
             base = pending_revision
             files_number = pending.files_number
-        row = replace(current, is_held=False)
+        row = replace(current, keeps_valid_files=False)
         draft = cls(current, old, pending, pending_revision, base, files_number, row)
         draft.queue = queued_rollouts(reader, app)
         return draft
@@ -135,7 +135,7 @@ class Draft:
     new_repository: Repository | None = None
     old_tree: Tree = field(default_factory=Tree)
     tree: Tree | None = None  # set if the whole directory is released, and has changed
-    held_claims: list[str] = field(default_factory=list)
+    owned_claims: list[str] = field(default_factory=list)
     #: Claimed name or prefix -> (old, new) repository, for each claim that moves.
     claims: dict[str, tuple[str, str]] = field(default_factory=dict)
     apps: dict[str, AppDraft] = field(default_factory=dict)
@@ -170,7 +170,7 @@ class Draft:
             each.ends_pending
             or each.overrules_queue
             or each.remainder
-            or each.paused_by is not None
+            or each.hold_cause is not None
             or each.guarded_by is not None
             for each in self.apps.values()
         )
@@ -216,13 +216,13 @@ class Draft:
             makes_release=self.makes_release,
             repository=self.new_repository,
             tree=tree,
-            held_claims=tuple(self.held_claims) if tree else (),
+            owned_claims=tuple(self.owned_claims) if tree else (),
             claims=self.claims,
             rows=tuple(rows),
             freed=tuple(each.app for each in apps if each.current.has_row and not each.row),
             ended=tuple(each.app for each in apps if each.ends_pending),
             rollouts=tuple(rollouts),
-            pauses={it.app: it.paused_by for it in apps if it.paused_by is not None},
+            holds={it.app: it.hold_cause for it in apps if it.hold_cause is not None},
             guards={it.app: it.guarded_by for it in apps if it.guarded_by is not None},
             objects=new,
             size_bytes=sum(sizes),

@@ -227,7 +227,9 @@ class AgentReleases(msgspec.Struct, frozen=True):
             number=number,
             has_changes=plan.has_changes,
             applications=tuple(
-                _released(it.application, it.release or number, it.state, it.reason, it.is_held)
+                _released(
+                    it.application, it.release or number, it.state, it.reason, it.awaits_recovery
+                )
                 for it in plan.applications
             ),
             stopped=tuple(
@@ -330,13 +332,13 @@ async def _until_unmoved(release: Callable[[], Awaitable[T]]) -> T:
 
 
 def _released(
-    app: str, number: int, state: State, reason: str, is_held: bool | None
+    app: str, number: int, state: State, reason: str, awaits_recovery: bool | None
 ) -> ReleasedApplication:
-    if is_held is None:
-        is_held = state is State.RUNNING and level_3.reason_of(state, reason, app).holds_files(
-            state
-        )
-    return ReleasedApplication(app, number, state.value, reason, is_held)
+    if awaits_recovery is None:
+        awaits_recovery = state is State.RUNNING and level_3.reason_of(
+            state, reason, app
+        ).holds_files(state)
+    return ReleasedApplication(app, number, state.value, reason, awaits_recovery)
 
 
 def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
@@ -346,7 +348,7 @@ def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
             each.release.number,
             it.state,
             it.reason,
-            None if each.held is None else it.application in each.held,
+            None if each.awaiting_recovery is None else it.application in each.awaiting_recovery,
         )
         for each in stored
         for it in each.applications

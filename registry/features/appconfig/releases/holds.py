@@ -51,7 +51,7 @@ async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obst
     if attempt.proposal.resumed or files == draft.old.content:
         return None
     # Resumed files leave the queue, unless the hold has been renewed meanwhile.
-    if draft.current.paused_by if attempt.dequeued else draft.current.held_by:
+    if draft.current.hold_cause if attempt.dequeued else draft.current.held_by:
         return await _hold_obstacle(attempt, draft, files)
     setback = await attempt.read(_setback, attempt, draft)
     if (
@@ -165,8 +165,8 @@ async def update_hold(attempt: Attempt, draft: AppDraft) -> None:
 
 def _renew_hold(draft: AppDraft) -> None:
     """Let a hold outlast the files that have been resumed so far."""
-    if draft.current.guarded_by and not draft.current.paused_by:
-        draft.paused_by = draft.current.guarded_by
+    if draft.current.guarded_by and not draft.current.hold_cause:
+        draft.hold_cause = draft.current.guarded_by
 
 
 def _has_unfinished_files(draft: AppDraft) -> bool:
@@ -175,9 +175,9 @@ def _has_unfinished_files(draft: AppDraft) -> bool:
 
 
 def _hold(attempt: Attempt, draft: AppDraft) -> None:
-    draft.paused_by = f"a rollback by {attempt.caller}" if attempt.caller else "a rollback"
+    draft.hold_cause = f"a rollback by {attempt.caller}" if attempt.caller else "a rollback"
     if attempt.message:
-        draft.paused_by += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
+        draft.hold_cause += f' ("{shortened(" ".join(attempt.message.split()), _WHY_MAX)}")'
     text = (
         "its files are now held, so that no commit brings the rolled-back values back. "
         "Revert or correct these values, apply or push that change, and then resume the application"
@@ -209,7 +209,7 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
         draft.new = Revision(newest.content, draft.base.overrides)
         draft.files_number = newest.number
     if current.held_by:
-        draft.paused_by = ""
+        draft.hold_cause = ""
         draft.guarded_by = current.held_by if is_new else ""
         # Only a higher number ends the hold, and a branch may be older than files applied by hand.
         if newest.number <= current.files_number:

@@ -116,7 +116,7 @@ class Judge:
                     action="releases",
                     state=State.APPLIED,
                     reason=reason.text(draft.app),
-                    is_held=False,
+                    awaits_recovery=False,
                 )
             )
 
@@ -139,7 +139,7 @@ class Judge:
         wanted = _values_of(draft.edit.repeat(draft.new, EMPTY))
         for each in (it for it in draft.queue if replace(it.edits[0], number=0) == draft.edit):
             if _values_of(draft.edit.repeat(get_revision(reader, each.revision), EMPTY)) == wanted:
-                return None if each.held and proposal.resumed else each
+                return None if each.wait_reason and proposal.resumed else each
         return None
 
     def _continues(self, draft: AppDraft) -> bool:
@@ -180,7 +180,9 @@ class Judge:
         planned = await self._plan(draft, case, found)
         rollout = planned.rollout
         if obstacle:
-            rollout = replace(rollout.in_state(rollout.state, obstacle.reason), held=obstacle.text)
+            rollout = replace(
+                rollout.in_state(rollout.state, obstacle.reason), wait_reason=obstacle.text
+            )
         if draft.needs_approval and await self._needs_approval(draft, new, case.levels):
             if draft.is_removal and draft.running_edits:  # a removal cannot be queued
                 self._stop(draft, "invalid", [_REMOVAL_WAITS])
@@ -312,7 +314,7 @@ class Judge:
                 action=action,
                 release=rollout.number,
                 state=ending if action == "ends" else rollout.state,
-                is_held=False,
+                awaits_recovery=False,
             )
         )
 
@@ -353,7 +355,7 @@ class Judge:
                 action="removes" if draft.is_removal else "releases",
                 state=rollout.state,
                 reason=rollout.why.text(draft.app),
-                is_held=rollout.is_held,
+                awaits_recovery=rollout.awaits_recovery,
                 after_approval=rollout.after_approval if rollout.state is State.WAITING else None,
                 replaces=draft.pending.number if draft.pending and not goes_on else 0,
                 rollback_of=draft.rollback_of,

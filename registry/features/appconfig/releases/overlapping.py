@@ -93,12 +93,14 @@ def _queue_or_join(attempt: Attempt, draft: AppDraft, rollout: Rollout, reader: 
     if rollout.state is State.WAITING:
         # In the queue it touches nothing, and the leader plans it afresh once it is approved.
         may_move_hold = draft.current.held_by or rollout.rollback_of
-        is_queued = bool(ahead or draft.queue or attempt.dequeued or rollout.held or may_move_hold)
-    elif rollout.held:
+        is_queued = bool(
+            ahead or draft.queue or attempt.dequeued or rollout.wait_reason or may_move_hold
+        )
+    elif rollout.wait_reason:
         is_queued = True
         is_approved = not draft.needs_approval
         rollout = replace(rollout, state=State.RUNNING, is_approved=is_approved)
-        attempt.plan.warn(app, rollout.held)
+        attempt.plan.warn(app, rollout.wait_reason)
     elif not (_is_urgent(attempt) or attempt.dequeued):
         is_queued = must_wait(reader, app, draft.edit) or bool(next_in_queue(reader, app))
         if is_queued:

@@ -96,7 +96,7 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
     bake_ms: int = 0
     gaps: list[Gap] = []
     #: Whether its files wait for a harmed instance. None in the plan of an older leader.
-    is_held: Annotated[bool | None, Since(4)] = None
+    awaits_recovery: Annotated[bool | None, Since(4)] = msgspec.field(default=None, name="is_held")
 
 
 class Plan(msgspec.Struct, kw_only=True):

@@ -64,7 +64,9 @@ class Summary(msgspec.Struct, frozen=True):
     is_head: bool
     applications: list[ReleaseStandingObject]
     #: The applications whose files wait for a harmed instance. None from an older server.
-    held: Annotated[tuple[str, ...] | None, Since(4)] = None
+    awaiting_recovery: Annotated[tuple[str, ...] | None, Since(4)] = msgspec.field(
+        default=None, name="held"
+    )
 
 
 def summary_of(
@@ -102,8 +104,8 @@ def summary_of(
         applications=apps,
     )
     rollouts = list(filter(None, (get_rollout(reader, app, release.number) for app in apps)))
-    held = tuple(each.app for each in rollouts if carrier_of(reader, each).is_held)
-    return Summary(shown, bool(release.tree), list(map(standing, rollouts)), held)
+    waiting = tuple(each.app for each in rollouts if carrier_of(reader, each).awaits_recovery)
+    return Summary(shown, bool(release.tree), list(map(standing, rollouts)), waiting)
 
 
 class ListReleases(Listing[Summary], tag="config-release-list", frozen=True, kw_only=True):

@@ -236,7 +236,7 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
 class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
     """Move a rollout to another step or phase, or switch instances to another release.
 
-    `deciding.Advance` describes the fields. A non-empty `reason` puts the rollout on hold.
+    `deciding.Advance` describes the fields. A non-empty `reason` makes the rollout wait.
     """
 
     step: Unsigned
@@ -260,7 +260,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
         if not self.phase:
             end_activity(tx, self.app)
             return
-        new = replace(rollout, step=self.step, held=self.reason)
+        new = replace(rollout, step=self.step, wait_reason=self.reason)
         if self.steps:
             new = replace(new, planned_steps=self.steps, gaps=self.gaps)
         if rollout.phase == RETURNING != self.phase:
@@ -271,8 +271,8 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
             _forget_departures(tx, self.app)
         if (rollout.step, rollout.phase) != (self.step, self.phase):
             new = _begin_phase(tx, in_phase(tx, new, self.phase))
-        if bool(new.held) != bool(rollout.held):
-            note_rollout(tx, new, "held" if new.held else "resumed", new.held)
+        if bool(new.wait_reason) != bool(rollout.wait_reason):
+            note_rollout(tx, new, "held" if new.wait_reason else "resumed", new.wait_reason)
         if self.taken or self.freed:
             self._take(tx, new)
         for trial in filter(None, [TRIALS.get(tx, *place, self.app) for place in self.baked]):

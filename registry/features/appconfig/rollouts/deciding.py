@@ -77,7 +77,7 @@ class Advance(NamedTuple):
     taken: Sequence[Instance] = ()
     baked: Sequence[Place] = ()  # instances that have served the bake time and need a new check
     freed: Sequence[Place] = ()  # instances that stop being served a replaced release
-    held: str = ""
+    wait_reason: str = ""
 
 
 class Verdict(NamedTuple):
@@ -111,11 +111,15 @@ def decide(
         return _watch_untried(rollout, trials, fleet, groups, watch)
     is_stopped = rollout.is_paused or judgement.verdict == "error"
     if not is_stopped and (taken := _next_instances(rollout, trials, fleet, groups, watch)):
-        return Advance(rollout.step, rollout.phase, taken[:TAKEN_MAX], held=rollout.held)
+        return Advance(
+            rollout.step, rollout.phase, taken[:TAKEN_MAX], wait_reason=rollout.wait_reason
+        )
     if freed := _to_free(rollout, trials, () if is_stopped else groups):
-        return Advance(rollout.step, rollout.phase, freed=freed[:TAKEN_MAX], held=rollout.held)
+        return Advance(
+            rollout.step, rollout.phase, freed=freed[:TAKEN_MAX], wait_reason=rollout.wait_reason
+        )
     if is_stopped:
-        return None if rollout.is_paused else _hold(rollout, judgement.reason)
+        return None if rollout.is_paused else _wait(rollout, judgement.reason)
     if any(_is_abandoned(each, rollout.terms, watch) for each in groups):
         return _unconfirmed(rollout, _delay(groups))
     if rollout.phase == STARTING:
@@ -124,7 +128,7 @@ def decide(
         is_baked = watch.has_passed(rollout.terms.bake_ms, rollout.phase_index)
         if judgement.verdict != "pass":
             return _await_judges(rollout, judgement, watch)
-        return Advance(rollout.step, CONFIRMING) if is_baked else _hold(rollout, "")
+        return Advance(rollout.step, CONFIRMING) if is_baked else _wait(rollout, "")
     left = count_departures(rollout, trials, fleet)
     return _confirm(rollout, fleet, groups, left, judgement, watch)
 
@@ -330,19 +334,19 @@ def _limit_ms(terms: Terms) -> int:
 
 def _await_judges(rollout: Rollout, judgement: Judgement, watch: Stopwatch) -> Advance | None:
     limit_ms = rollout.terms.bake_ms + rollout.terms.timeout_ms
-    is_late = rollout.held or watch.has_passed(limit_ms, rollout.phase_index)
-    return _hold(rollout, judgement.reason if is_late else "")
+    is_late = rollout.wait_reason or watch.has_passed(limit_ms, rollout.phase_index)
+    return _wait(rollout, judgement.reason if is_late else "")
 
 
-def _hold(rollout: Rollout, reason: str) -> Advance | None:
-    """Hold the rollout, or end the hold if `reason` is "".
+def _wait(rollout: Rollout, reason: str) -> Advance | None:
+    """Make the rollout wait, or end the wait if `reason` is "".
 
-    A confirming step goes back to baking, because its check results get outdated during the hold.
+    A confirming step goes back to baking, because its check results get outdated during the wait.
     """
-    if reason == rollout.held:
+    if reason == rollout.wait_reason:
         return None
     phase = BAKING if reason and rollout.phase == CONFIRMING else rollout.phase
-    return Advance(rollout.step, phase, held=reason)
+    return Advance(rollout.step, phase, wait_reason=reason)
 
 
 # After the verdict

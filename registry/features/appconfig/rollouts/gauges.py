@@ -13,7 +13,9 @@ from registry.storage.store import Reader
 def rollout_gauges(reader: Reader) -> Iterator[StateGauge]:
     running = list(running_rollouts(reader))
     yield StateGauge("release.running", len(running))
-    yield StateGauge("release.held", sum(bool(it.held) and not it.is_paused for it in running))
+    yield StateGauge(
+        "release.held", sum(bool(it.wait_reason) and not it.is_paused for it in running)
+    )
     taken_back = (State.FAILED, State.UNCONFIRMED)
     times = (each.state_ms for each in ROLLOUTS.scan(reader) if each.state in taken_back)
     yield StateGauge("release.last_taken_back", max(times, default=0) // 1000)

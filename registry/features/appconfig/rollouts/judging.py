@@ -59,7 +59,9 @@ class Answers(NamedTuple):
         if worst is not None and worst.verdict != "pass":
             return worst
         if silent := [name for name in rollout.judges if name not in known]:
-            return Judgement("wait", rollout.held or f"the judge {silent[0]} has not answered")
+            return Judgement(
+                "wait", rollout.wait_reason or f"the judge {silent[0]} has not answered"
+            )
         if not self.question.is_baked:
             return Judgement("wait")
         names = sorted(name for name, each in known.items() if each)[:_NAMED_MAX]

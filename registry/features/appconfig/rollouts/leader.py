@@ -219,7 +219,7 @@ def next_command(
         taken=tuple(due.taken),
         baked=tuple(due.baked),
         freed=tuple(due.freed),
-        reason=due.held,
+        reason=due.wait_reason,
     )
     return (
         _with_forecast(command, rollout, trials, fleet)

@@ -75,7 +75,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         phase=phase,
         until=time_text(until_ms, digits_min=3) if phase == BAKING else "",
         paused=rollout.is_paused and is_running,
-        held=_held(reader, rollout) if is_running and is_listed else "",
+        wait_reason=_wait_reason(reader, rollout) if is_running and is_listed else "",
         requested_by=_requester(permissions, reader, app, release),
         may_approve=is_approvable(permissions, reader, rollout, release),
         taken=evidence.taken,
@@ -86,9 +86,9 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
     )
 
 
-def _held(reader: Reader, rollout: Rollout) -> str:
-    if rollout.held or not rollout.is_queued:
-        return rollout.held
+def _wait_reason(reader: Reader, rollout: Rollout) -> str:
+    if rollout.wait_reason or not rollout.is_queued:
+        return rollout.wait_reason
     ahead = rollout_on_trial(reader, rollout.app)
     return f"it waits for the rollout of release {ahead.number}" if ahead else "it is next"
 

@@ -3,7 +3,7 @@
 A release is queued while a secret is rolled out, because its failure would take the secret back
 too. It is also queued while it waits for approval beside another change, so that neither ends the
 other. A queued rollout is `RUNNING` or `WAITING`, and has one edit, but no phase and no instances.
-Files that are `held` stay queued until the instances that earlier files harmed have recovered.
+Files with a `wait_reason` stay queued until the instances that earlier files harmed have recovered.
 
 A later release takes what it sets out of the queued edits. So these never overlap, and can begin in
 any order. The leader begins them (`releases/dequeueing.py`).
@@ -71,7 +71,7 @@ def next_in_queue(reader: Reader, app: str) -> Rollout | None:
     """Return a queued release whose turn has come. Secrets go first, and each goes alone."""
     ready = (each for each in queued_rollouts(reader, app) if each.state is State.RUNNING)
     for each in sorted(ready, key=lambda it: not it.edits[0].secrets):
-        if each.held and is_harm_lasting(last_setback(app, reader), reader):
+        if each.wait_reason and is_harm_lasting(last_setback(app, reader), reader):
             continue
         (edit,) = each.edits
         is_urgent = each.is_immediate or each.rollback_of

@@ -196,7 +196,8 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     returns_to: int = 0  # during a rollback: the release to which the instances return
     is_paused: bool = False
     ready_ms: int = 0  # the wall-clock time at which the bake began; passed to the judges
-    held: str = ""  # why it waits for a judge or, in the queue, for harmed instances
+    #: Why it waits for a judge or, in the queue, for harmed instances.
+    wait_reason: str = msgspec.field(default="", name="held")
 
     # Overlapping releases
     #: What the release sets, after what it carries on from the rollouts that it has replaced.
@@ -230,7 +231,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return replace(self, state=state, cause=why.cause, reason=why.detail)
 
     @property
-    def is_held(self) -> bool:
+    def awaits_recovery(self) -> bool:
         """Whether its files wait in the queue for a harmed instance."""
         return self.state is State.RUNNING and self.why.holds_files(self.state)
 

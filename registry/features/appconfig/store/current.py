@@ -46,7 +46,7 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     last_head: int = 0  # the last full release that the application was served before it had a row
     #: True if the row exists only to keep the application on its last valid files, because the
     #: repository's latest files for it are broken.
-    is_held: bool = False
+    keeps_valid_files: bool = msgspec.field(default=False, name="is_held")
     rollout: int = 0  # the release that waits for approval, or is being rolled out
     rollout_revision: str = ""  # the revision id of the release `rollout`, while it is running
     is_open: bool = False  # whether all readers get `rollout_revision`, and not only canaries
@@ -55,8 +55,8 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The releases that wait for their turn, the oldest first. See `rollouts/queueing.py`.
     queue: Annotated[tuple[int, ...], Since(2)] = ()
     #: What holds the application's files, such as "a rollback by Ann"; "" if nothing does.
-    paused_by: Annotated[str, Since(3)] = ""
-    #: Takes the place of `paused_by` after a `resume`: this hold ends when newer files are served.
+    hold_cause: Annotated[str, Since(3)] = msgspec.field(default="", name="paused_by")
+    #: Takes the place of `hold_cause` after a `resume`: this hold ends when newer files are served.
     guarded_by: Annotated[str, Since(4)] = ""
     # A 16th field would change the bytes of all stored rows: msgpack's map header would grow.
 
@@ -67,11 +67,11 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def held_by(self) -> str:
         """What holds the files, whether or not they have been resumed; "" without a hold."""
-        return self.paused_by or self.guarded_by
+        return self.hold_cause or self.guarded_by
 
     @property
     def is_known(self) -> bool:
-        return self.has_row and not self.is_held
+        return self.has_row and not self.keeps_valid_files
 
 
 CURRENT: Final = Table("config-current", Current)
@@ -146,10 +146,10 @@ def put_current(tx: Transaction, new: Current) -> None:
     tx.touch(_topic(new.app))
 
 
-def put_hold(tx: Transaction, app: str, paused_by: str) -> None:
+def put_hold(tx: Transaction, app: str, hold_cause: str) -> None:
     """Hold the files of a known application, or end that with ""."""
     if (row := CURRENT.get(tx, app)) is not None:
-        put_current(tx, replace(row, paused_by=paused_by))
+        put_current(tx, replace(row, hold_cause=hold_cause))
         touch_release(tx, row.number)
 
 

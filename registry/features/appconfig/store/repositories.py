@@ -79,7 +79,7 @@ def get_repository(reader: Reader, name: str) -> Repository:
     return REPOSITORIES.get(reader, name) or Repository(name)
 
 
-def held_claims(reader: Reader, repository: Repository) -> list[str]:
+def owned_claims(reader: Reader, repository: Repository) -> list[str]:
     return [each for each in repository.claims if holder_of(reader, each) == repository.name]
 
 

@@ -262,7 +262,7 @@ async def test_files_that_went_back_with_a_wrong_secret_can_be_tried_again(team:
 # After a rollback or a failure
 
 
-async def paused_by(agent: Guarded) -> str:
+async def hold_cause(agent: Guarded) -> str:
     return str((await agent.ok("GET release/applications"))[0]["PausedBy"])
 
 
@@ -277,11 +277,11 @@ async def test_a_rollback_lasts_until_somebody_resumes(team: Team, only: list[st
         assert (stops(answer), answer["Changed"]) == ({"web": "withdrawn"}, is_stored)
     await team.send(setting("b", "5") | NOW)
     assert await read(agent, "web") == {"a": 1, "b": 5, "password": "old"}
-    assert await paused_by(agent) == "a rollback by Ann"
+    assert await hold_cause(agent) == "a rollback by Ann"
     assert await agent.status(APPLY, await agent.token(key="config/:read"), resume()) == 403
     assert await agent.status(APPLY, ann.secret, resume() | NOW) == 403
     await team.end((await agent.ok(APPLY, ann.secret, resume(force=True)))["Number"], "promoted")
-    assert ((await read(agent, "web"))["c0"], await paused_by(agent)) == (7, "")
+    assert ((await read(agent, "web"))["c0"], await hold_cause(agent)) == (7, "")
     assert await agent.status(APPLY, body=resume()) == 409
 
 
@@ -292,7 +292,7 @@ async def test_a_revert_or_an_undone_rollback_needs_resume_too(
     await team.send(rollback() | NOW)
     assert stops(await team.send(files(1, staging=1))) == {"web": "withdrawn"}
     await team.send(body | NOW)
-    assert await paused_by(team.agent)
+    assert await hold_cause(team.agent)
     await team.send(resume())
     assert states(await team.send(files(4))) == {"web": "running"}
 

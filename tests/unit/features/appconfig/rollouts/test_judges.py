@@ -145,4 +145,4 @@ def test_a_judge_that_waits_beyond_the_timeout_holds_the_rollout() -> None:
     limit_ms = terms.bake_ms + terms.timeout_ms
     waits = Judgement("wait", "no data")
     due = [decide(rollout, [], [], waits, watch, at_ms) for at_ms in (0, limit_ms - 1, limit_ms)]
-    assert due == [None, None, Advance(0, BAKING, held="no data")]
+    assert due == [None, None, Advance(0, BAKING, wait_reason="no data")]
