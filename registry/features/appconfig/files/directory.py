@@ -36,6 +36,8 @@ from registry.features.appconfig.files.paths import (
 from registry.features.appconfig.files.tree import (
     ANY,
     ENTRIES_PER_APPLICATION_MAX,
+    UNRELEASED,
+    Released,
     Tree,
     too_many_entries,
 )
@@ -60,10 +62,15 @@ class Directory(msgspec.Struct, frozen=True):
     warnings: list[str]
 
 
-def wanted_paths(paths: list[str], manifest: bytes | None, only: Sequence[str] = ()) -> list[str]:
+def wanted_paths(
+    paths: list[str],
+    manifest: bytes | None,
+    only: Sequence[str] = (),
+    released: Released = UNRELEASED,
+) -> list[str]:
     """Return the paths that the applications in `only` (or all) need. Raises `InvalidInput`."""
     names = set(only)
-    places = survey(paths, read_manifest(manifest)).places
+    places = survey(paths, read_manifest(manifest), released).places
     may_import = any(each.dialect == "spring" for each in places)
 
     def is_wanted(place: Place) -> bool:
@@ -81,17 +88,16 @@ def read_directory(
     paths: Sequence[str] = (),
     unreadable: Mapping[str, str] | None = None,
     *,
-    was_spring: bool = False,
+    released: Released = UNRELEASED,
 ) -> Directory:
     """Parse the files into a tree. `paths` may also list files that were not sent.
 
     Raises `InvalidInput` if the directory as a whole is invalid. A file that cannot be parsed
     raises nothing: the problem is recorded in its `File.error`. The same holds for the errors in
-    `unreadable`, by path. Those files are empty in `files`. `was_spring` says that the repository
-    is already released in Spring's layout.
+    `unreadable`, by path. Those files are empty in `files`.
     """
     manifest = read_manifest(files.get(MANIFEST))
-    found = survey([*files, *paths], manifest, was_spring=was_spring)
+    found = survey([*files, *paths], manifest, released)
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
     found.validate_layout(files)

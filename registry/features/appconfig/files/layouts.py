@@ -25,7 +25,7 @@ from registry.features.appconfig.files.paths import (
     validate_path,
     validate_tree,
 )
-from registry.features.appconfig.files.tree import ANY
+from registry.features.appconfig.files.tree import ANY, UNRELEASED, Released
 
 ADVICE: Final = f"run `registry release init`, which writes a {MANIFEST}"
 
@@ -60,7 +60,7 @@ class Survey(NamedTuple):
             raise _unknown_layout(self.foreign_file)
 
 
-def survey(paths: Iterable[str], manifest: Manifest, *, was_spring: bool = False) -> Survey:
+def survey(paths: Iterable[str], manifest: Manifest, released: Released = UNRELEASED) -> Survey:
     """Decide from the paths alone which files are released, for which application and profile.
 
     Raises `InvalidInput` for an unsafe path, and if the directory needs a manifest.
@@ -78,7 +78,7 @@ def survey(paths: Iterable[str], manifest: Manifest, *, was_spring: bool = False
     layout: LayoutName = manifest.layout or ("spring" if manifest.search_paths else "")
     foreign_file = ""
     if not layout and not any(each.role == "values" for each in places):
-        layout, foreign_file = recognize(rest, has_rules=bool(places), was_spring=was_spring)
+        layout, foreign_file = recognize(rest, released, has_rules=bool(places))
         if not layout and any(map(folders.is_typical, taken)):
             layout = "folders"  # a rule has taken the file that shows the layout
     if layout == "folders":
@@ -105,13 +105,16 @@ def _with_shared_below(place: Place) -> Place:
     return replace(place, owners=(), rank=place.rank + _SHARED_RANK, priority=-1)
 
 
-def recognize(paths: list[str], *, has_rules: bool, was_spring: bool) -> tuple[LayoutName, str]:
+def recognize(paths: list[str], released: Released, *, has_rules: bool) -> tuple[LayoutName, str]:
     """Return the layout, and any file that casts doubt on Spring's. Raises `InvalidInput`."""
     values = [each for each in paths if format_of(each) and not is_project_file(each)]
     readable = [each for each in values if each.endswith(SPRING_SUFFIXES)]
     top = [each for each in readable if "/" not in each]
     if any(spring.is_named_after(each, spring.COMMON) for each in top):
         return "spring", ""
+    # Go by the files and not by the repository's name, which all unnamed directories share.
+    if not released.in_folders.isdisjoint(paths):
+        return "folders", ""
     foreign = next(filter(_OTHER_FRAMEWORK.fullmatch, paths), "")
     # Look for files such as APP/default.yaml, but beware of lookalikes: node-config has
     # config/default.json, and dynaconf may have a default.toml besides its settings.toml.
@@ -124,7 +127,7 @@ def recognize(paths: list[str], *, has_rules: bool, was_spring: bool) -> tuple[L
     mixed = {posixpath.dirname(each) for each in readable if not spring.is_in_own_folder(each)}
     if own := [each for each in readable if posixpath.dirname(each) not in mixed]:
         # APP/APP.yml alone is no sign of Spring: prometheus/prometheus.yml looks the same.
-        is_sure = was_spring or any(spring.is_named_after(each, spring.COMMON) for each in own)
+        is_sure = released.is_spring or any(spring.is_named_after(it, spring.COMMON) for it in own)
         return "spring", foreign or ("" if is_sure else own[0])
     values = [each for each in values if stem_of(each) != "schema"]
     if unclear := values or [each for each in paths if "/" not in each and is_server_file(each)]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.activation import ALWAYS, Condition, joined_groups
 from registry.features.appconfig.files.content import DEFAULT, Content, File, Layer
-from registry.features.appconfig.files.paths import Place
+from registry.features.appconfig.files.paths import Place, stem_of
 from registry.features.appconfig.files.policy import Terms
 
 #: As a claim, "*" covers all application names. In Spring's layout, a client that asks as the
@@ -114,6 +114,26 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             priority=place.priority,
             error=place.error or (stored.error if place.role == "values" else ""),
         )
+
+
+class Released(msgspec.Struct, frozen=True):
+    """What a repository's released files say about its layout."""
+
+    is_spring: bool = False
+    in_folders: frozenset[str] = frozenset()  # the paths that are used as in the folder layout
+
+    @classmethod
+    def outside_spring(cls, uses: Iterable[Place | File]) -> Released:
+        paths = (
+            each.path
+            for each in uses
+            if "/" in each.path
+            and (each.role != "values" or stem_of(each.path) == (each.profile or DEFAULT))
+        )
+        return cls(in_folders=frozenset(paths))
+
+
+UNRELEASED: Final = Released()
 
 
 class _Imports:

@@ -23,7 +23,7 @@ from registry.features.appconfig.files.content import (
     is_name,
     validate_name,
 )
-from registry.features.appconfig.files.tree import ANY, Tree
+from registry.features.appconfig.files.tree import ANY, Released, Tree
 from registry.features.appconfig.releases import comparing, uploads
 from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
@@ -175,13 +175,13 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     upload = attempt.proposal.upload
     only = attempt.proposal.only
     plan = attempt.plan
-    unsent = await in_sandbox(attempt.tenant, uploads.unsent, upload, only)
+    released = await attempt.read(_released, attempt.proposal.repository)
+    unsent = await in_sandbox(attempt.tenant, uploads.unsent, upload, only, released)
     stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
     plan.missing = [path for path, digest in unsent.items() if digest not in stored]
     if plan.missing:
         return {}
-    was_spring = await attempt.read(_has_springs_layout, attempt.proposal.repository)
-    parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, was_spring)
+    parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, released)
     attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
     plan.warnings += parsed.warnings
     head = await attempt.read(lambda reader: last_commit(reader, attempt.proposal.repository))
@@ -190,12 +190,16 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     return parsed.meanings
 
 
-def _has_springs_layout(repository: str, reader: Reader) -> bool:
-    """Whether the repository is released in Spring's layout, as a whole or else with -app."""
+def _released(repository: str, reader: Reader) -> Released:
+    """Look at the repository's last full release, or else at its releases with -app."""
     if get_repository(reader, repository).head:
-        return head_of(reader, repository).is_spring
+        head = head_of(reader, repository)
+        return Released(is_spring=True) if head.is_spring else Released.outside_spring(head.places)
     own = (each for each in known_applications(reader) if each.repository == repository)
-    return any(get_revision(reader, each.revision).content.prefers_first_file for each in own)
+    contents = [get_revision(reader, each.revision).content for each in own]
+    if any(each.prefers_first_file for each in contents):
+        return Released(is_spring=True)
+    return Released.outside_spring(file for each in contents for file in each.files)
 
 
 def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:

@@ -14,7 +14,7 @@ import msgspec
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import MANIFEST
-from registry.features.appconfig.files.tree import Tree
+from registry.features.appconfig.files.tree import UNRELEASED, Released, Tree
 
 #: The limits of one release. Its new content must fit into one entry of the log.
 BYTES_MAX: Final = 8 << 20
@@ -70,7 +70,7 @@ def unpack(packed: bytes) -> Upload:
         raise InvalidInput("the files of the release are damaged") from error
 
 
-def _wanted(packed: bytes, only: tuple[str, ...]) -> tuple[Upload, list[str]]:
+def _wanted(packed: bytes, only: tuple[str, ...], released: Released) -> tuple[Upload, list[str]]:
     """Return the upload and all its paths.
 
     Files that were not sent and that no application needs are dropped from the upload.
@@ -82,7 +82,7 @@ def _wanted(packed: bytes, only: tuple[str, ...]) -> tuple[Upload, list[str]]:
         raise too_large(f"{PATHS_MAX} files in its directory")
     if MANIFEST in upload.digests and MANIFEST not in upload.files:
         raise InvalidInput(f"send {MANIFEST} itself, not its digest")
-    wanted = wanted_paths(paths, upload.files.get(MANIFEST), only)
+    wanted = wanted_paths(paths, upload.files.get(MANIFEST), only, released)
     unreadable = {
         path: _printable(upload.unreadable[path][:_REASON_LENGTH_MAX])
         for path in wanted
@@ -97,13 +97,16 @@ def _printable(text: str) -> str:
     return "".join(each if each.isprintable() else " " for each in text)
 
 
-def unsent(packed: bytes, only: tuple[str, ...]) -> dict[str, str]:
+def unsent(packed: bytes, only: tuple[str, ...], released: Released = UNRELEASED) -> dict[str, str]:
     """The digest of each file that is needed and was not sent."""
-    return _wanted(packed, only)[0].digests
+    return _wanted(packed, only, released)[0].digests
 
 
 def parse(
-    packed: bytes, stored: dict[str, bytes], only: tuple[str, ...] = (), was_spring: bool = False
+    packed: bytes,
+    stored: dict[str, bytes],
+    only: tuple[str, ...] = (),
+    released: Released = UNRELEASED,
 ) -> Parsed:
     """Parse an uploaded directory.
 
@@ -111,7 +114,7 @@ def parse(
     """
     from registry.features.appconfig.files.directory import read_directory
 
-    upload, paths = _wanted(packed, only)
+    upload, paths = _wanted(packed, only, released)
     files = upload.files | {
         path: zlib.decompress(stored[it]) for path, it in upload.digests.items()
     }
@@ -120,7 +123,7 @@ def parse(
     # With `only`, other applications' files are neither sent nor released. Use empty placeholders.
     if only:
         files = dict.fromkeys(paths, b"") | files
-    found = read_directory(files, paths, upload.unreadable, was_spring=was_spring)
+    found = read_directory(files, paths, upload.unreadable, released=released)
     raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
     return Parsed(found.tree, objects, found.meanings, found.warnings)

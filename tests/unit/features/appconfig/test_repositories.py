@@ -531,7 +531,7 @@ PROGRAMS = {"prometheus/prometheus.yml": "global: {}", "caddy/Caddyfile": ":80"}
     "files",
     [PROGRAMS, {"kafka/kafka.properties": "a=1"}, {"loki/loki.yaml": "", "loki/loki-eu.yaml": ""}],
 )
-@pytest.mark.parametrize("earlier", [{}, {"caddy/Caddyfile": ":80"}], ids=["new", "folders"])
+@pytest.mark.parametrize("earlier", [{}, {"web/default.yaml": "a: 1"}], ids=["new", "other files"])
 async def test_a_file_named_after_its_folder_is_no_sign_of_spring(
     agent: Guarded, files: dict[str, str], earlier: dict[str, str]
 ) -> None:
@@ -555,3 +555,38 @@ async def test_a_released_repository_keeps_springs_layout(
     await apply(agent, files, **fields)
     assert await read(agent, "web") == {"a": 2}
     assert await agent.status(APPLY, body={"Files": files, "Repository": "other"}) == 400
+
+
+@pytest.mark.parametrize("fields", [{}, {"Only": ["caddy"]}], ids=str)
+@pytest.mark.parametrize(
+    "added",
+    [
+        PROGRAMS,
+        {"shop/shop.yml": "server.port: 1"},
+        {"alerts.yml": "groups: []"},
+        {"loki/config.yml": "a: 1"},
+        {
+            "registry.yaml": "files: [{path: a/a.yml, app: a, format: whole}]",
+            "a/a.yml": "",
+            "loki/config.yml": "a: 1",
+        },
+    ],
+    ids=lambda added: next(iter(added)),
+)
+async def test_a_released_repository_keeps_the_folder_layout(
+    agent: Guarded, added: dict[str, str], fields: dict[str, list[str]]
+) -> None:
+    await apply(agent, {"caddy/Caddyfile": ":80"}, **fields)
+    await apply(agent, added | {"caddy/Caddyfile": ":81"}, **fields)
+    assert (await agent.send("GET appconfig/caddy?file=Caddyfile")).text == ":81"
+    assert await agent.status("GET appconfig/any-name") == 404
+
+
+async def test_files_that_rules_have_placed_do_not_show_the_folder_layout(agent: Guarded) -> None:
+    files = {"web/web.yml": "a: 1"}
+    await apply(agent, files | {"registry.yaml": "files: [{path: web/web.yml, app: web}]"})
+    assert await agent.status(APPLY, body={"Files": files}) == 400
+    files |= {"registry.yaml": "files: [{path: web/web.yml, app: web, format: whole}]"}
+    for text in ("a: 1", "a: 2"):
+        await apply(agent, files | {"web/web.yml": text, "ci/jobs.yml": text})
+    assert await agent.status("GET appconfig/ci") == 404
