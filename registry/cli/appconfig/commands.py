@@ -135,6 +135,7 @@ def _supervise(
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
         discovery=Restarts(instance, call["drain"] / 1e9, _say) if has_callers else None,
         on_alive=on_alive,
+        on_trial=lambda: target.on_trial,
     )
     if not call["once"]:
         following = call["settle"] / 1e9, events.put

@@ -99,6 +99,7 @@ class Supervisor:
     `on_alive` learns of each start, and of each unwanted exit.
     `on_failure` receives "exited" and the release if the program fails during a rollout, and
     ("", 0) once it has another configuration.
+    `on_trial` returns a release under trial that the program may have without a `Changed`, or 0.
 
     SIGTERM and a restart stop the program in the same way: the instance leaves `discovery`, the
     program gets `stop_signal`, and it is killed after `grace_s`.
@@ -117,6 +118,7 @@ class Supervisor:
         on_running: Callable[[Changed, bool], None] = lambda change, is_applied: None,
         on_alive: Callable[[bool], None] = lambda is_alive: None,
         on_failure: Callable[[str, int], None] | None = None,
+        on_trial: Callable[[], int] = lambda: 0,
         discovery: Discovery | None = None,
     ) -> None:
         self._words = words
@@ -131,6 +133,7 @@ class Supervisor:
         self._on_running = on_running
         self._on_alive = on_alive
         self._on_failure = on_failure
+        self._on_trial = on_trial
         self._ending = {*ENDING, stop_signal}
         #: The signals that were passed on to the running program, and when.
         self._passed_at: dict[int, float] = {}
@@ -178,7 +181,8 @@ class Supervisor:
                         "the program has gone into the background, so it was stopped; "
                         "make it stay in the foreground"
                     )
-                is_done = status == 0 and self._newest is first  # a job that simply finished
+                is_unchanged = self._newest is first and self._on_trial() in (0, first.release)
+                is_done = status == 0 and is_unchanged  # a job that simply finished
                 if self._is_ending or is_done or self._has_ended_on_signal(status):
                     return status
                 if not self._is_stopping and not self._is_rolled_back(status):
@@ -203,9 +207,9 @@ class Supervisor:
         The program has exited. If the sidecar exited too, the rollout would assume a scale-down,
         and try the release on the next instance.
         """
-        if not (self._newest.is_canary and self._on_failure):
+        release = self._on_trial() or (self._newest.release if self._newest.is_canary else 0)
+        if not (release and self._on_failure):
             return False
-        release = self._newest.release
         deadline = time.monotonic() + ROLL_BACK_S
         reason = f"release {release} is rejected: the program has exited with status {status}"
         self._say(f"{reason}; it restarts after a rollback or a newer release")
@@ -217,6 +221,9 @@ class Supervisor:
                 if isinstance(event, Signalled) and event.number in self._ending:
                     break
                 if isinstance(event, Changed):
+                    if event.is_canary and event.release == release:  # its reload has just ended
+                        self._on_failure("exited", release)
+                        continue
                     self._newest = event
                     self._on_failure("", 0)
                     return True

@@ -75,6 +75,8 @@ class Target:
     say: Callable[[str], None]
     #: Set while our supervisor waits for a change to start the program again.
     has_exited: bool = False
+    #: The release under trial that -reload gives the program, before our supervisor learns of it.
+    on_trial: int = 0
     _files: Files = field(default_factory=dict)  # as last installed
     _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
     _offered: OfferedVariables = field(default_factory=dict)  # as last installed
@@ -112,6 +114,7 @@ class Target:
             else:
                 sys.stdout.buffer.write(output.content(body, texts))
                 sys.stdout.buffer.flush()
+        self.on_trial = result.release if self.reload and result.is_canary else 0
         reloads = bool(self.reload) and not self.has_exited
         try:
             is_new = self._install(files, variables, reloads)
