@@ -785,3 +785,16 @@ def test_a_missing_git_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
     with pytest.raises(ValueError, match="the program git is not installed"):
         Repository(url="https://example.com/a")
+
+
+async def test_resume_is_refused_until_the_correction_has_arrived(host: GitHost) -> None:
+    async with agent_with_release(host) as agent:
+        for text in ("listen 80;", "listen 8;"):
+            await released(agent, host.push({"web/nginx.conf": text}))
+        assert await agent.run_command(ROOT, "release rollback", "web") == 0
+        correction = host.push({"web/nginx.conf": "listen 81;"})
+        assert await agent.run_command(ROOT, "release resume", "web") == 1
+        assert (await agent.send("GET appconfig/web?file=nginx.conf")).text == "listen 80;"
+        await released(agent, correction)
+        assert await agent.run_command(ROOT, "release resume", "web") == 0
+        assert (await agent.send("GET appconfig/web?file=nginx.conf")).text == "listen 81;"
