@@ -37,7 +37,7 @@ def render(call: Invocation) -> None:
 
     $ registry appconfig render web -profile=prod -format=yaml
     $ registry appconfig render proxy -follow -register -port=80 \\
-    $   -file=nginx.conf=/etc/nginx/nginx.conf \\
+    $   -health=http://localhost/ -file=nginx.conf=/etc/nginx/nginx.conf \\
     $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
     """
     if not (app := call.only_argument("APP")):

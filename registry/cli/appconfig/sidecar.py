@@ -93,7 +93,7 @@ class Sidecar:
                     on_change(self._take(result))
             except RegistryError as error:
                 self._note(error)
-                self._say_once("the program keeps its current configuration", error)
+                self._say_once("no new configuration is applied", error)
                 if not self._source.can_wait:
                     self._pause(error)
 

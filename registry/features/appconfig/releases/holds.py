@@ -111,7 +111,10 @@ async def resumption_refusal(attempt: Attempt) -> str:
         attempt.plan.warn(app, f"the newest files {fact}, and are released by force")
         return ""
     command = f"`registry release resume -force {app}`"
-    advice = f"Correct or revert that first. Only if the value is right after all, run {command}"
+    advice = (
+        "Correct or revert that first, and wait until the registry has stored that commit. Only "
+        f"if the value is right after all, run {command}"
+    )
     if not remaining.unchanged:
         advice = (
             "The servers cannot compare them with every rolled-back release, for example after a "

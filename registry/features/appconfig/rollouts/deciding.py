@@ -476,10 +476,10 @@ def _observations(trials: Sequence[Trial], fleet: Sequence[Candidate], terms: Te
     if by_heartbeat:
         text += (
             '; to test more, register with health="/path" or check=function, '
-            "or add -health to `appconfig exec`"
+            "or add -health to `exec` or `render`"
         )
     elif by_port:
-        text += "; to notice a hanging program, add -health to `appconfig exec`, or an HTTP check"
+        text += "; to notice a hanging program, add -health to `exec` or `render`, or an HTTP check"
     return text
 
 
