@@ -69,6 +69,13 @@ def has_server_name(config: AgentConfig) -> bool:
     return covers(names, server_name(config.datacenter, config.domain))
 
 
+def _lacks_server_name(config: AgentConfig) -> bool:
+    """Like `not has_server_name`, but False for an unreadable file, which has its own error."""
+    file = config.tls.internal_rpc.cert_file
+    is_unreadable = file and not (os.path.isfile(file) and os.access(file, os.R_OK))
+    return not is_unreadable and not has_server_name(config)
+
+
 def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> AgentConfig:
     """Drop TLS settings that lack a certificate or a private key, with a warning for each.
 
@@ -192,7 +199,7 @@ def _server_certificate_warnings(config: AgentConfig) -> Iterator[str]:
     remedy = "see `registry tls cert create -server`"
     if rpc.verify_outgoing and not rpc.cert_file:
         yield f"this server has no cert_file, so agents with verify_outgoing refuse it; {remedy}"
-    elif rpc.verify_server_hostname and not has_server_name(config):
+    elif rpc.verify_server_hostname and _lacks_server_name(config):
         yield (
             f"cert_file is not for {server_name(config.datacenter, config.domain)}, so agents with"
             f" verify_server_hostname refuse this server; {remedy}"
@@ -221,7 +228,7 @@ def _server_port_warnings(config: AgentConfig) -> Iterator[str]:
                 "access control is on, but any agent with the gossip key can act as a server and"
                 f" get all data and tokens; set {key} and verify_server_hostname"
             )
-    elif not rpc.verify_server_hostname and not has_server_name(config):
+    elif not rpc.verify_server_hostname and _lacks_server_name(config):
         yield (
             f"cert_file is not for {server_name(config.datacenter, config.domain)}, so any holder"
             " of a certificate can act as a server; see `registry tls cert create -server`"

@@ -14,6 +14,7 @@ import pytest
 
 from registry.config.loading import load_config
 from registry.testing.command_line import RunCommand
+from support.access.authorities import FileAuthority
 
 AGENT = {"data_dir": "data", "bind_addr": "127.0.0.1"}
 OF_CONSUL = """data_dir = "data"
@@ -100,6 +101,20 @@ def test_what_this_host_lacks_is_named_but_valid(
     assert (done.status, done.err) == (0, "")
     assert done.out.endswith(f"{named} failing on this host\nConfiguration is valid!\n")
     assert done.out.partition("Will fail on this host:")[2].count("a.json:1") == named
+
+
+@pytest.mark.parametrize("verifies_name", [True, False])
+def test_only_a_certificate_that_was_read_is_blamed(
+    cli: RunCommand, tmp_path: Path, verifies_name: bool
+) -> None:
+    files = FileAuthority(tmp_path).issue("other")
+    tls = files | {"verify_incoming": True, "verify_server_hostname": verifies_name}
+    (tmp_path / "a.json").write_text(json.dumps(AGENT | {"server": True} | tls))
+    assert "cert_file is not for server.dc1.consul" in cli("validate", "a.json").out
+    Path(files["cert_file"]).unlink()
+    out = cli("validate", "a.json").out
+    assert f"cannot read {files['cert_file']}: no such file" in out
+    assert "is not for" not in out
 
 
 def test_the_warning_of_a_rule_has_the_line_of_its_key(cli: RunCommand, directory: Path) -> None:
