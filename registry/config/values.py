@@ -628,7 +628,7 @@ class AgentConfig(Struct, frozen=True):
     enable_script_checks: Annotated[bool, flat("EnableRemoteScriptChecks")] = False
     #: Checks from files may run programs. Default: `enable_script_checks`.
     enable_local_script_checks: bool = False
-    #: Also write the log to syslog.
+    #: Also write the log to syslog. While syslog is down, the agent warns once and keeps running.
     enable_syslog: bool = False
     #: The gossip key: 16, 24 or 32 bytes in base64, as `registry keygen` prints it.
     encrypt: Annotated[str, SECRET, flat("EncryptKey")] = ""

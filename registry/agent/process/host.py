@@ -16,7 +16,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from registry.agent.process.logs import log_path, syslog_handler
+from registry.agent.process.logs import log_path
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.values import AgentConfig, UnixSockets
 from registry.runtime import start_state
@@ -31,9 +31,6 @@ def host_errors(config: AgentConfig) -> ErrorCollector:
     for find in (_addresses, _unix_sockets, _files, _ui):
         for error in find(config):
             errors.add(error)
-    with errors.collect(lambda error: MissingOnHost("enable_syslog", str(error))):
-        if config.enable_syslog:
-            syslog_handler(config).close()
     return errors
 
 

@@ -202,6 +202,35 @@ class RotatingFile(logging.Handler):
         super().close()
 
 
+class Syslog(SysLogHandler):
+    """Logs to the local syslog. While none listens, it drops the lines, and warns once.
+
+    The base class connects again for each line that it cannot send.
+    """
+
+    ident = "consul: "
+    _failures = 0
+
+    def emit(self, record: logging.LogRecord) -> None:
+        before = self._failures
+        super().emit(record)
+        if self._failures == before:
+            self._failures = 0
+
+    def handleError(self, record: logging.LogRecord) -> None:
+        error = sys.exception()
+        if not isinstance(error, OSError):
+            super().handleError(record)
+            return
+        self._failures += 1  # first, because the warning passes through this handler too
+        if self._failures == 1:
+            root_logger().warning(
+                'cannot write to syslog; it gets no lines until it listens: path=%s error="%s"',
+                self.address,
+                error.strerror,
+            )
+
+
 def log_path(log_file: str) -> Path:
     """Return the path of the log file for the setting `log_file`.
 
@@ -307,7 +336,7 @@ def configure(config: AgentConfig, tap: LogTap, *, reports_crashes: bool = False
     if config.log_file:
         handlers.append(_file_handler(config, reports_crashes))
     if config.enable_syslog:
-        handlers.append(syslog_handler(config))
+        handlers.append(_syslog_handler(config))
     root = root_logger()
     for old in list(root.handlers):
         if not isinstance(old, LiveLog):
@@ -350,16 +379,8 @@ def _file_handler(config: AgentConfig, reports_crashes: bool) -> logging.Handler
         raise ConfigError(f"cannot write {path}: {error.strerror}", field="log_file") from error
 
 
-def syslog_handler(config: AgentConfig) -> logging.Handler:
-    """Return a handler for syslog. Raises `ConfigError` if the facility is unknown or no syslog
-    runs."""
-    names = SysLogHandler.facility_names
-    facility = names.get(config.syslog_facility.lower())
+def _syslog_handler(config: AgentConfig) -> logging.Handler:
+    facility = Syslog.facility_names.get(config.syslog_facility.lower())
     if facility is None:
         raise ConfigError(f'"{config.syslog_facility}" is unknown', field="syslog_facility")
-    # Without the socket the handler would print a traceback for each line.
-    if not Path(SYSLOG).is_socket():
-        raise ConfigError(f"no syslog daemon is listening on {SYSLOG}", field="enable_syslog")
-    handler = SysLogHandler(SYSLOG, facility)
-    handler.ident = "consul: "
-    return handler
+    return Syslog(SYSLOG, facility)

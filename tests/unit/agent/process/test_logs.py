@@ -5,6 +5,7 @@ import io
 import json
 import logging
 import re
+import socket
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from registry.agent.process import logs
+from registry.agent.process.host import host_errors
 from registry.config import log_levels
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
@@ -159,16 +161,37 @@ def test_a_closed_pipe_is_ignored(
         (AgentConfig(log_level="loud"), "log_level"),
         (AgentConfig(log_file="/proc/no/such/"), "log_file"),
         (AgentConfig(enable_syslog=True, syslog_facility="NOPE"), "syslog_facility"),
-        (AgentConfig(enable_syslog=True), "enable_syslog"),
     ],
 )
-def test_invalid_log_settings_are_named(
-    config: AgentConfig, field: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(logs, "SYSLOG", "/no/such/socket")
+def test_invalid_log_settings_are_named(config: AgentConfig, field: str) -> None:
     with pytest.raises(ConfigError) as caught:
         logs.configure(config, logs.LogTap())
     assert caught.value.field == field
+
+
+def test_syslog_may_start_later_and_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket must be short
+    monkeypatch.setattr(logs, "SYSLOG", "log")
+    config = AgentConfig(enable_syslog=True, bind_addr="127.0.0.1", serf_lan="127.0.0.1")
+    assert host_errors(config).found == []
+    logs.configure(config, logs.LogTap())
+    logger = logging.getLogger("registry.agent")
+    # First there is no socket, and then one that a stopped syslog has left behind.
+    for reason in ("No such file or directory", "Connection refused"):
+        logger.info("unheard")
+        logger.info("unheard")
+        out, err = capsys.readouterr()
+        [warning] = [line for line in out.splitlines() if "[WARN]" in line]
+        assert warning.endswith(f'path=log error="{reason}"')
+        assert (out.count("unheard"), err) == (2, "")
+        Path("log").unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as syslog:
+            syslog.bind("log")
+            logger.info("heard")
+            assert re.fullmatch(rb"<134>consul: .* heard\0", syslog.recv(999, socket.MSG_DONTWAIT))
+        assert "[WARN]" not in capsys.readouterr().out
 
 
 async def test_a_live_view_may_show_more_than_the_agent_logs(
