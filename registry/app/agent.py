@@ -23,6 +23,7 @@ from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import lock_data_directory
 from registry.agent.process import crash_report
 from registry.agent.process.forks import withheld_from_forks
+from registry.agent.process.host import validate_write_permissions
 from registry.agent.process.listening import PortUse, early_sockets, validate_new_ports
 from registry.agent.process.signals import EarlySignals
 from registry.agent.process.startup import (
@@ -91,6 +92,7 @@ def try_start() -> NoReturn:
     try:
         startup = read_startup(arguments, builtins.load())
         validate_new_ports(startup.loaded.config, held)
+        validate_write_permissions(startup.loaded.config)
         for name in _SERVER_MODULES:
             import_module(name)
         if has_rocksdb():  # otherwise `read_startup` has refused a server that needs it

@@ -54,3 +54,9 @@ def test_the_unit_agrees_with_the_program() -> None:
     assert (settings["RestartKillSignal"], settings.get("KillSignal")) == ("SIGUSR2", None)
     assert settings["ExecStart"].endswith(f" -config-dir={CONFIG_DIR} -data-dir={DATA_DIR}")
     assert Path("/var/lib", settings["StateDirectory"].split()[0]) == DATA_DIR
+
+
+def test_the_unit_may_write_the_logs_of_the_manual() -> None:
+    pages = "".join(page.read_text() for page in (ROOT / "registry/docs").glob("*.md"))
+    directories = set(re.findall(r'"/var/log/([^"]*)/', pages))
+    assert directories == set(re.findall(r"^LogsDirectory=(.*)", UNIT, re.M))

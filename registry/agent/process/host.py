@@ -1,8 +1,8 @@
 """Validates the addresses, sockets, directories and users that an agent needs on this host.
 
 A reload skips this, because a running agent keeps its sockets and files even if an interface or a
-directory disappears. Write permissions are checked only at the start, because `registry validate`
-may run as another user than the agent.
+directory disappears. Write permissions are checked only by a start and a trial start, because
+`registry validate` may run as another user than the agent, and outside its systemd unit.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
+from registry.agent.process.log_files import is_device
 from registry.agent.process.logs import log_path
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.values import AgentConfig, UnixSockets
@@ -32,6 +33,25 @@ def host_errors(config: AgentConfig) -> ErrorCollector:
         for error in find(config):
             errors.add(error)
     return errors
+
+
+def validate_write_permissions(config: AgentConfig) -> None:
+    """Raise `ConfigError` if this process may not write a log or the pid file. Creates nothing."""
+    errors = ErrorCollector()
+    for key, name in _written_files(config):
+        path = Path(name).absolute()
+        if is_device(path):  # a trial start has another /dev/stdout than the agent
+            continue
+        # A start creates the file and its directories if they are missing.
+        nearest = next(each for each in (path, *path.parents) if os.path.exists(each))
+        needed = os.W_OK if nearest == path else os.W_OK | os.X_OK
+        if not os.access(nearest, needed, effective_ids=True):
+            reason = (
+                f"{key}: cannot write {name}: {nearest} is not writable for the agent's user or "
+                "its systemd unit; if you have edited the unit, first restart without this setting"
+            )
+            errors.add(MissingOnHost(key, reason))
+    errors.raise_any()
 
 
 def socket_owner(unix: UnixSockets) -> tuple[int, int]:
@@ -110,16 +130,25 @@ def _files(config: AgentConfig) -> Iterator[MissingOnHost]:
     if config.data_dir and (reason := _path_error(config.data_dir)):
         reason = f"cannot create the data directory {config.data_dir}: {reason}"
         yield MissingOnHost("data_dir", reason)
-    log = config.log_file and str(log_path(config.log_file))
-    pid = config.pid_file
-    for key, path in (("log_file", log), ("pid_file", pid)):
-        reason = _path_error(path) if path else None
-        if path and os.path.isdir(path):
+    for key, path in _written_files(config):
+        reason = _path_error(path)
+        if os.path.isdir(path):
             reason = "it is a directory"
-        elif path and key == "pid_file" and not _has_directory(path, config):
+        elif key == "pid_file" and not _has_directory(path, config):
             reason = f"there is no directory {Path(path).parent}"
         if reason:
             yield MissingOnHost(key, f"{key}: cannot write {path}: {reason}")
+
+
+def _written_files(config: AgentConfig) -> Iterator[tuple[str, str]]:
+    """Yield the key and the path of each file that a start opens for writing."""
+    if config.log_file:
+        yield "log_file", str(log_path(config.log_file))
+    if config.pid_file:
+        yield "pid_file", config.pid_file
+    if config.audit.enabled:
+        for sink in config.audit.sink.values():
+            yield "audit.sink", sink.path
 
 
 def _has_directory(path: str | Path, config: AgentConfig) -> bool:

@@ -1,13 +1,17 @@
-"""A trial start that crashes or hangs forbids the stop, and shows no output to the caller."""
+"""A trial start that fails or hangs forbids the stop, and shows no output to the caller."""
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 
 import pytest
 
 from registry.agent.self_checks import trial_start
+from registry.testing.ports import free_ports
+from registry.testing.process import PORT_NAMES
+from support.platforms.linux import needs_linux
 
 pytestmark = pytest.mark.slow
 
@@ -29,3 +33,33 @@ async def test_a_broken_dependency(
     trial = await trial_start.run_trial("a", ["-dev"])
     assert reason in trial.objection
     assert "s3cret" not in trial.objection
+
+
+@needs_linux("/proc")
+@pytest.mark.parametrize(
+    ("key", "path", "is_writable"),
+    [
+        ("audit.sink", "new/folder/audit.json", True),
+        ("audit.sink", "/dev/stdout", True),
+        ("audit.sink", "agent.json/audit.json", False),
+        ("audit.sink", "/proc", False),
+        # Even root cannot write there.
+        ("audit.sink", "/proc/sys/new/audit.json", False),
+        ("log_file", "/proc/sys/new/", False),
+        ("pid_file", "/proc/sys/pid", False),
+    ],
+)
+async def test_a_file_that_the_start_must_write(
+    tmp_path: Path, key: str, path: str, is_writable: bool
+) -> None:
+    path = os.path.join(tmp_path, path)
+    audit = {"audit": {"enabled": True, "sink": {"main": {"path": path}}}}
+    ports = {"ports": dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))}
+    file = tmp_path / "agent.json"
+    file.write_text(json.dumps(ports | (audit if key == "audit.sink" else {key: path})))
+    trial = await trial_start.run_trial("a", ["-dev", f"-config-file={file}"])
+    assert (trial.has_passed, f"because of {key}" in trial.objection) == (
+        is_writable,
+        not is_writable,
+    )
+    assert os.listdir(tmp_path) == ["agent.json"]
