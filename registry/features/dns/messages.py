@@ -44,8 +44,11 @@ UDP_BYTES = 512
 MESSAGE_BYTES_MAX = 0xFFFF
 
 #: Largest UDP response, even if the client announces more. The source address of a question may be
-#: forged, and large responses would flood the victim. RFC 6891 recommends the same maximum.
-DATAGRAM_BYTES_MAX = 4096
+#: forged, and large responses would flood the victim. HAProxy commonly announces this size.
+DATAGRAM_BYTES_MAX = 8192
+
+#: Largest UDP response that is accepted from a recursor and relayed, as RFC 6891 recommends.
+RELAYED_BYTES_MAX = 4096
 
 #: The most SRV records in an answer, even if the message has room for more.
 SRV_RECORDS_MAX = 1024
@@ -259,7 +262,7 @@ def encode_forwarded(request: DnsRequest) -> bytes:
     _, flags = _PAIR.unpack_from(request.packet)
     opt = b""
     if edns := request.edns:
-        payload = min(edns.payload, DATAGRAM_BYTES_MAX)
+        payload = min(edns.payload, RELAYED_BYTES_MAX)
         opt = b"\0" + RECORD_FIELDS.pack(OPT, payload, edns.flags, len(edns.options)) + edns.options
     return _HEADER.pack(0, flags, 1, 0, 0, bool(opt)) + request.question_section + opt
 
@@ -267,13 +270,14 @@ def encode_forwarded(request: DnsRequest) -> bytes:
 def encode_relayed(request: DnsRequest, response: bytes, rcode: int) -> bytes:
     """Return a recursor's response for the client, with the response code `rcode`.
 
-    The records are copied as bytes. If they exceed the client's size, they are all dropped and the
-    TC flag makes the client retry over TCP.
+    The records are copied as bytes. If they exceed the client's size, or `RELAYED_BYTES_MAX` over
+    UDP, they are all dropped and the TC flag makes the client retry over TCP.
     """
     _, flags = _PAIR.unpack_from(response)
     number, _ = _PAIR.unpack_from(request.packet)
     flags = flags & ~0x0F | _RA | rcode
-    if len(response) > request.bytes_max:
+    limit = request.bytes_max if request.over_tcp else min(request.bytes_max, RELAYED_BYTES_MAX)
+    if len(response) > limit:
         return _HEADER.pack(number, flags | _TC, 1, 0, 0, 0) + request.question_section
     return _PAIR.pack(number, flags) + response[_PAIR.size :]
 

@@ -22,8 +22,8 @@ from dns.rdatatype import RdataType
 from dns.rrset import RRset
 
 from registry.features.dns.messages import (
-    DATAGRAM_BYTES_MAX,
     FINAL_RCODES,
+    RELAYED_BYTES_MAX,
     is_response_to,
     is_truncated,
     rcode_of,
@@ -88,7 +88,7 @@ async def _over_udp(query: bytes, address: _Address) -> bytes:
 async def _receive_response(sock: socket.socket, query: bytes) -> bytes:
     while True:
         # Read one byte more than the limit, so that a longer response is noticed.
-        packet = await asyncio.get_running_loop().sock_recv(sock, DATAGRAM_BYTES_MAX + 1)
+        packet = await asyncio.get_running_loop().sock_recv(sock, RELAYED_BYTES_MAX + 1)
         if is_response_to(query, packet):
             return packet
         await asyncio.sleep(0)  # let other tasks run: more forged packets may be waiting

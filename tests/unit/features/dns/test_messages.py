@@ -134,13 +134,13 @@ def test_the_512_byte_limit_applies_to_the_uncompressed_size() -> None:
 def test_udp_responses_are_limited_even_if_the_client_accepts_more() -> None:
     """The source address may be forged, and large responses would flood its owner."""
     packet = encode_reply(request("SRV", use_edns=0, payload=65_535), services(1000), rules())
-    assert 2048 < len(packet) <= 4096
+    assert 8000 < len(packet) <= 8192
 
 
-@pytest.mark.parametrize("size", [700, 1232, 4096])
+@pytest.mark.parametrize("size", [700, 1232, 4096, 8192])
 def test_a_response_uses_the_announced_size(size: int) -> None:
     question = request("SRV", use_edns=0, payload=size)
-    packet = encode_reply(question, services(100), rules())
+    packet = encode_reply(question, services(200), rules())
     answers, additional = counts(packet)
     assert answers == additional
     assert len(packet) <= size < len(packet) + 80

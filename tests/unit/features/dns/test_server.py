@@ -570,8 +570,8 @@ async def test_forwarding_decodes_no_records(
     assert not decode.called
 
 
-@pytest.mark.parametrize(("count", "is_whole"), [(250, True), (260, False)])
-async def test_a_forwarded_datagram_has_the_usual_size_limit(count: int, is_whole: bool) -> None:
+@pytest.mark.parametrize(("count", "is_whole"), [(250, True), (260, False), (600, False)])
+async def test_a_forwarded_datagram_has_at_most_4096_bytes(count: int, is_whole: bool) -> None:
     recursor = scripted_recursor(lambda query: [response_to(query, addresses(count))])
     async with recursor as config, serving(make_facade(config=config)) as running:
         answer = await ask(running.port, "host.example.com", use_edns=0, payload=65000)
