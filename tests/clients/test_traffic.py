@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 from support.platforms.client_packages import need
 from support.platforms.linux import needs_loopback_addresses
+from tools.docs.manual import DOCS
 
 pytestmark = [
     pytest.mark.slow,
@@ -34,20 +36,19 @@ server {{
 }}
 """
 
+#: What a reader has around the block of the manual.
 HAPROXY = """
 global
     maxconn 64
-resolvers registry
-    nameserver agent 127.0.0.1:{dns}
-    accepted_payload_size 4096
-listen web
+defaults
     mode http
-    bind 127.0.0.1:{port}
     timeout connect 30s
     timeout client 30s
     timeout server 30s
     retries 0
-    server-template web 4 _web._tcp.service.consul resolvers registry init-addr none
+frontend proxy
+    bind 127.0.0.1:{port}
+    default_backend web
 """
 
 
@@ -67,6 +68,15 @@ def nginx(directory: Path, http: str) -> list[str | Path]:
     return [need("nginx"), "-e", "stderr", "-p", directory, "-c", "nginx.conf"]
 
 
+def haproxy(directory: Path, port: int, dns: int, *, over_udp: bool = False) -> list[str | Path]:
+    [block] = re.findall(r"(?s)```haproxy\n(.*?)```", (DOCS / "traffic.md").read_text())
+    if over_udp:  # as HAProxy's own manual has it
+        block = re.sub(r"(accepted_payload_size) \d+", r"\1 8192", block.replace("tcp@", ""))
+    path = directory / "haproxy.cfg"
+    path.write_text(HAPROXY.format(port=port) + block.replace(":8600", f":{dns}"))
+    return [need("haproxy"), "-db", "-f", path]
+
+
 @dataclass
 class TwoZones:
     """An agent in zone a. The same programs are the instances of `web` and of `api`."""
@@ -79,9 +89,13 @@ class TwoZones:
         self.agent.client.put(f"/v1/{path}", json_body=body)
 
 
-@pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TwoZones]:
+@pytest.fixture(autouse=True)
+def _system_programs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/usr/sbin", prepend=os.pathsep)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[TwoZones]:
     [port] = free_ports(1)
     a1, a2, b1 = (
         f"server {{ listen {at}:{port}; return 200 {name}; }}" for name, at in ADDRESSES.items()
@@ -109,25 +123,26 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TwoZones]:
 
 
 def wait_for_traffic(url: str, *instances: str) -> None:
-    """Wait until exactly these instances answer 20 requests in a row."""
+    """Wait until exactly these instances answer a row of at least 20 requests."""
     seen: list[str] = []
+    row = max(20, 2 * len(instances))
 
     def has_moved() -> bool:
+        seen.clear()
         try:
-            seen.append(client.get(url).text)
+            seen.extend(client.get(url).text for _ in range(row))
         except httpx.TransportError as error:
             seen.append(repr(error))
-        return len(seen) >= 20 and set(seen[-20:]) == set(instances)
+        return set(seen) == set(instances)
 
     with httpx.Client(trust_env=False, timeout=60) as client:
-        wait_until(has_moved, lambda: f"{instances} at {url}: {seen[-20:]}", seconds=180)
+        wait_until(has_moved, lambda: f"{instances} at {url}: {set(seen)}", seconds=180)
 
 
 def test_proxies_by_dns(site: TwoZones, tmp_path: Path) -> None:
     ports = free_ports(2)
     dns = site.agent.ports["dns"]
     by_address = NGINX_PROXY.format(dns=dns, port=ports[0], web=site.port)
-    (tmp_path / "haproxy.cfg").write_text(HAPROXY.format(dns=dns, port=ports[1]))
 
     def both_use(*instances: str) -> None:
         for port in ports:
@@ -135,7 +150,7 @@ def test_proxies_by_dns(site: TwoZones, tmp_path: Path) -> None:
 
     with (
         running(*nginx(tmp_path / "proxy", by_address)),
-        running(need("haproxy"), "-db", "-f", tmp_path / "haproxy.cfg"),
+        running(*haproxy(tmp_path, ports[1], dns)),
     ):
         both_use("a1", "a2")
         site.put("weights", Service="web", ServiceID="web-a1", Weight=60_000)
@@ -144,6 +159,29 @@ def test_proxies_by_dns(site: TwoZones, tmp_path: Path) -> None:
         both_use("a2")
         site.zone_a.kill()
         both_use("b1")
+
+
+@pytest.mark.parametrize(
+    ("count", "over_udp"), [(5, False), (80, False), (80, True)], ids=["5", "80", "80 over UDP"]
+)
+def test_haproxy_uses_all_instances(tmp_path: Path, count: int, over_udp: bool) -> None:
+    """Two instances share each address."""
+    proxy, *ports = free_ports(3)
+    places = {f"web-{it}": (f"127.0.0.{2 + it // 2}", ports[it % 2]) for it in range(count)}
+    servers = "".join(
+        f"server {{ listen {address}:{port}; return 200 {name}; }}"
+        for name, (address, port) in places.items()
+    )
+    services = [
+        {"name": "web", "id": name, "address": address, "port": port}
+        for name, (address, port) in places.items()
+    ]
+    with (
+        running(*nginx(tmp_path / "web", servers)),
+        AgentProcess(tmp_path / "a", arguments=("-dev",), config={"services": services}) as agent,
+        running(*haproxy(tmp_path, proxy, agent.ports["dns"], over_udp=over_udp)),
+    ):
+        wait_for_traffic(f"http://127.0.0.1:{proxy}", *places)
 
 
 def test_spring_cloud_load_balancer(site: TwoZones, spring_application: Path) -> None:
