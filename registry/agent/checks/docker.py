@@ -16,7 +16,6 @@ from registry.agent.outbound.http_client import RequestFailed, Response, make_re
 from registry.agent.outbound.output import OutputTail
 from registry.config import check_types
 from registry.hooks import CheckResult
-from registry.programs.program import user_shell
 from registry.runtime import start_state
 from registry.values.catalog import CRITICAL
 from registry.values.definitions import CheckDefinition
@@ -68,14 +67,13 @@ class _FramedTail(OutputTail):
 
 
 class DockerRunner(BoundRunner):
-    """Runs `args` in the container, like `docker exec`. A single argument is run by a shell."""
+    """Runs `args` in the container, like `docker exec`, without a shell."""
 
     def __init__(self, definition: CheckDefinition) -> None:
-        args = definition.args
-        if not args:
+        if not definition.args:
             raise ValueError("a docker check needs args")
         super().__init__(definition)
-        self._args = args if len(args) > 1 else (definition.shell or user_shell(), "-c", *args)
+        self._args = definition.args
         self._output = _FramedTail(definition.output_max_size)
 
     async def run(self) -> CheckResult:

@@ -83,9 +83,11 @@ async def test_the_exit_status_decides(engine: Engine, code: int, status: CheckS
     assert json.loads(engine.requests[CREATE])["Cmd"] == ["curl", "-s"]
 
 
-async def test_a_shell_runs_a_single_argument(engine: Engine) -> None:
-    await run(args=("a b",), shell="/bin/bash")
-    assert json.loads(engine.requests[CREATE])["Cmd"] == ["/bin/bash", "-c", "a b"]
+@pytest.mark.parametrize("shell", ["", "/bin/bash"])
+@pytest.mark.parametrize("args", [["/health"], ["/my checks/$1"], ["sh", "-c", "a | b"]])
+async def test_arguments_are_run_as_they_are(engine: Engine, args: list[str], shell: str) -> None:
+    await run(args=tuple(args), shell=shell)
+    assert json.loads(engine.requests[CREATE])["Cmd"] == args
 
 
 async def test_docker_over_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
