@@ -6,6 +6,7 @@ Only the program's own exit status can make a check pass or warn. Any other outc
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from urllib.parse import quote
 
 import msgspec
@@ -22,6 +23,11 @@ from registry.values.definitions import CheckDefinition
 
 DEFAULT_HOST = "unix:///var/run/docker.sock"
 
+#: The most programs of one check that run at once. Docker's API cannot kill one that hangs.
+RUNNING_MAX = 3
+#: The most checks whose unfinished programs are remembered. Removed checks are among them.
+_CHECKS_MAX = 4096
+
 #: The limit for a response in JSON, which may repeat the program's arguments.
 _JSON_BYTES_MAX = 1 << 20
 _HEADERS = [("Content-Type", "application/json"), ("Connection", "close")]
@@ -29,6 +35,10 @@ _HEADERS = [("Content-Type", "application/json"), ("Connection", "close")]
 #: The number of the stream (0 to 3), and the size of the data that follows.
 _FRAME_HEADER = struct.Struct("!BxxxI")
 _STREAM_MAX = 3
+
+
+class _NotFound(RequestFailed):
+    """Docker does not know the container or the exec."""
 
 
 class _Created(msgspec.Struct, rename="pascal"):
@@ -74,12 +84,22 @@ class DockerRunner(BoundRunner):
             raise ValueError("a docker check needs args")
         super().__init__(definition)
         self._args = definition.args
+        self._key = (definition.id, definition.docker_container_id, *definition.args)
         self._output = _FramedTail(definition.output_max_size)
 
     async def run(self) -> CheckResult:
         """Run the program. Cancelling this call does not end it: the API has no call for that."""
         self._output = _FramedTail(self.context.output_bytes_max)
         try:
+            if len(self._unfinished) >= RUNNING_MAX:
+                self._remember([each for each in self._unfinished if await self._is_running(each)])
+            if len(self._unfinished) >= RUNNING_MAX:
+                return CheckResult(
+                    CRITICAL,
+                    f"The check was not started: {RUNNING_MAX} earlier runs are still running in "
+                    f"the container {self.definition.docker_container_id}, and Docker cannot kill "
+                    "them. End these processes, or restart the container.",
+                )
             return result_of_exit(await self._execute(), self._output)
         except (RequestFailed, msgspec.DecodeError) as error:
             return CheckResult(CRITICAL, f"Docker could not run the check: {error}")
@@ -88,17 +108,43 @@ class DockerRunner(BoundRunner):
         parts = [timed_out_text(timeout_ns), self._output.marked_text()]
         return CheckResult(CRITICAL, "\n\n".join(filter(None, parts)))
 
+    @property
+    def _unfinished(self) -> tuple[str, ...]:
+        """The ids of this check's execs that were not seen to end."""
+        return self.context.scripts.docker_execs.get(self._key, ())
+
+    def _remember(self, unfinished: Sequence[str]) -> None:
+        execs = self.context.scripts.docker_execs
+        execs.pop(self._key, None)
+        if unfinished:
+            execs[self._key] = tuple(unfinished)
+        if len(execs) > _CHECKS_MAX:
+            del execs[next(iter(execs))]
+
+    async def _inspect(self, exec_id: str) -> _Inspected:
+        text = await self._call("GET", f"/exec/{exec_id}/json")
+        return msgspec.json.decode(text, type=_Inspected)
+
+    async def _is_running(self, exec_id: str) -> bool:
+        try:
+            return (await self._inspect(exec_id)).running
+        except _NotFound:
+            return False
+
     async def _execute(self) -> int:
         """Run the program, and return its exit status."""
         # `docker inspect` shows the name of a container with a leading slash.
         container = quote(self.definition.docker_container_id.removeprefix("/"), safe="")
         command = {"Cmd": self._args, "AttachStdout": True, "AttachStderr": True}
         created = await self._call("POST", f"/containers/{container}/exec", command)
-        path = f"/exec/{msgspec.json.decode(created, type=_Created).id}"
-        await self._call("POST", f"{path}/start", {"Detach": False, "Tty": False}, self._output)
-        state = msgspec.json.decode(await self._call("GET", f"{path}/json"), type=_Inspected)
+        exec_id = msgspec.json.decode(created, type=_Created).id
+        self._remember([*self._unfinished, exec_id])
+        attached = {"Detach": False, "Tty": False}
+        await self._call("POST", f"/exec/{exec_id}/start", attached, self._output)
+        state = await self._inspect(exec_id)
         if state.running or state.exit_code is None:
             raise RequestFailed("the output has ended, but the program has no exit status")
+        self._remember([each for each in self._unfinished if each != exec_id])
         return state.exit_code
 
     async def _call(
@@ -113,7 +159,8 @@ class DockerRunner(BoundRunner):
         await send(dialer, request, response, verify=True, follow=False, socket_path=socket_path)
         text = response.body.text()
         if not 200 <= response.code < 300:
-            raise RequestFailed(f"HTTP {response.code} {text.strip()}")
+            failure = _NotFound if response.code == 404 else RequestFailed
+            raise failure(f"HTTP {response.code} {text.strip()}")
         return text
 
 

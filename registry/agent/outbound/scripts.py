@@ -39,6 +39,9 @@ class Scripts:
     def __init__(self) -> None:
         self._spawner: _SpawnerConnection | None = None
         self._starting = asyncio.Lock()
+        #: The ids of Docker's execs that may still run, by check id, container and arguments.
+        #: They are kept here, because registering a check again replaces its runner.
+        self.docker_execs: dict[tuple[str, ...], tuple[str, ...]] = {}
 
     async def run(self, args: Sequence[str], output: Sink, check_id: str = "") -> int:
         """Run a check's program and return its exit status; negative: the signal that ended it.

@@ -52,7 +52,7 @@ class Engine:
             for at in range(0, len(body), 5):
                 writer.write(body[at : at + 5])
                 await asyncio.sleep(0)
-            if self.hangs and line == START:
+            if self.hangs and line.endswith("/start"):
                 await reader.read()
 
 
@@ -109,6 +109,75 @@ async def test_a_timeout_shows_the_output_so_far(engine: Engine) -> None:
             expected = CheckResult("critical", "Timed out (1s) running check\n\nout\nerr\n")
             await until(lambda: runner.timed_out(SECOND) == expected)
             assert running.cancel()
+
+
+def give_id(engine: Engine, exec_id: str, *, is_running: bool) -> None:
+    """Let Docker create the next program with this id."""
+    engine.responses[CREATE] = 201, json.dumps({"Id": exec_id}).encode()
+    engine.responses[f"POST /exec/{exec_id}/start"] = engine.responses[START]
+    state = {"Running": is_running, "ExitCode": None if is_running else 0}
+    engine.responses[f"GET /exec/{exec_id}/json"] = 200, json.dumps(state).encode()
+
+
+async def time_out(engine: Engine, runner: DockerRunner, exec_id: str) -> None:
+    """Start a program that hangs, and cancel its run, as a timeout does."""
+    give_id(engine, exec_id, is_running=True)
+    engine.hangs = True
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(runner.run())
+        await until(lambda: f"POST /exec/{exec_id}/start" in engine.requests)
+        assert running.cancel()
+    engine.hangs = False
+    give_id(engine, "next", is_running=False)
+    engine.requests.clear()
+
+
+@pytest.fixture
+async def stuck(engine: Engine) -> AsyncIterator[DockerRunner]:
+    """A check whose programs h1, h2 and h3 have timed out."""
+    with with_runner(runner_of()) as runner:
+        for exec_id in "h1", "h2", "h3":
+            assert (await run_once(runner)).status == "passing"  # although up to two hang
+            await time_out(engine, runner, exec_id)
+        yield runner
+
+
+async def test_no_fourth_program_starts_while_three_hang(
+    engine: Engine, stuck: DockerRunner
+) -> None:
+    registered_again = runner_of()
+    registered_again.bind(stuck.context)
+    for runner in stuck, stuck, registered_again:
+        result = await run_once(runner)
+        assert result.status == "critical"
+        assert "3 earlier runs are still running in the container web" in result.output
+    engine.responses["GET /exec/h1/json"] = 500, b"busy"
+    assert (await run_once(stuck)).status == "critical"
+    assert CREATE not in engine.requests
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        (200, b'{"Running": false, "ExitCode": 137}'),
+        (200, b'{"Running": false, "ExitCode": null}'),
+        (404, b'{"message": "No such exec instance"}'),
+    ],
+    ids=["ended", "never started", "container replaced"],
+)
+async def test_a_check_runs_again_when_a_hanging_program_is_gone(
+    engine: Engine, stuck: DockerRunner, state: tuple[int, bytes]
+) -> None:
+    engine.responses["GET /exec/h2/json"] = state
+    assert (await run_once(stuck)).status == "passing"
+    await time_out(engine, stuck, "h4")
+    assert "still running" in (await run_once(stuck)).output
+
+
+async def test_a_check_with_corrected_arguments_runs_at_once(stuck: DockerRunner) -> None:
+    corrected = runner_of(args=("curl", "-m1"))
+    corrected.bind(stuck.context)
+    assert (await run_once(corrected)).status == "passing"
 
 
 async def test_the_name_of_a_container_selects_no_other_endpoint(engine: Engine) -> None:
