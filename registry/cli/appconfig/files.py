@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import sys
@@ -40,7 +41,8 @@ def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
         for path, body in files.items():
             if path.exists() and not path.is_file():
                 raise OSError(f"{path} is not a regular file")
-            descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+            with _creating_in(path.parent):
+                descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
             written[path] = Path(name)
             stack.callback(written[path].unlink, missing_ok=True)
             with open(descriptor, "wb") as file:
@@ -52,7 +54,25 @@ def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
                     os.fchmod(descriptor, mode)
                 os.fsync(descriptor)
         for path, beside in written.items():
-            beside.replace(path)
+            try:
+                beside.replace(path)
+            except OSError as error:  # for example, the file is a mount point
+                reason = f"{path} cannot be replaced by a new file ({error.strerror})"
+                raise OSError(reason) from error
+
+
+@contextmanager
+def _creating_in(folder: Path) -> Iterator[None]:
+    """Name `folder` in an `OSError`, because the user does not know the temporary name."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+            raise OSError(error.errno, error.strerror, str(folder)) from error
+        raise OSError(
+            f"the folder {folder} must be writable, because each file is written under a "
+            f"temporary name and then renamed ({error.strerror})"
+        ) from error
 
 
 def _copy_owner(path: Path, descriptor: int) -> None:
@@ -76,7 +96,9 @@ def preview(files: Files) -> Iterator[Path]:
     folders = {each for path in files for each in path.parents if each.is_relative_to(root)}
     neighbours = {each for folder in folders for each in folder.iterdir()} - folders - set(files)
     # Create it next to the real files, because secrets in them must not be written to /tmp.
-    with tempfile.TemporaryDirectory(prefix=".new-", dir=next(iter(files)).parent) as name:
+    with _creating_in(parent := next(iter(files)).parent):
+        temporary = tempfile.TemporaryDirectory(prefix=".new-", dir=parent)
+    with temporary as name:
         for path, body in files.items():
             copy = name / path.relative_to(root)
             copy.parent.mkdir(parents=True, exist_ok=True)

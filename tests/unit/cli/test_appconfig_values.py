@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -180,3 +181,20 @@ def test_a_file_that_anybody_may_have_planted_does_not_keep_its_owner(run: Run) 
     os.chown(file, 1, 1)
     assert run("render", "-out=tmp/out", "-mode=0640")[0] == 0
     assert (file.stat().st_uid, file.stat().st_gid) == (0, os.getegid())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs setpriv to take root's rights away")
+@pytest.mark.parametrize("more", [[], ["-check=test -s {}/out"]], ids=["write", "check"])
+def test_a_folder_that_is_not_writable_is_named(run: Run, more: list[str]) -> None:
+    (folder := Path("etc").absolute()).mkdir()
+    (folder / "out").write_text("old")
+    folder.chmod(0o555)
+    limited = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
+    words = ["-out=etc/out", *more]
+    command = [*limited, sys.executable, "-m", "registry", "appconfig", "render", "web", *words]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, (folder / "out").read_text()) == (1, "old")
+    assert f"the folder {folder} must be writable" in done.stderr
+    assert f"{folder}/." not in done.stderr
+    folder.chmod(0o755)
+    assert run("render", *words)[0] == 0
