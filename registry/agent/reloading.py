@@ -233,6 +233,7 @@ class Reloader:
         self._watch_files()
         await self._note_files(new)
         self._facade.reloads.pending_restart = pending = self._needing_restart()
+        self._sync.report_pending_restart(pending)
         waiting = {item.text() for item in report.items if item.outcome == "needs restart"}
         for line in report.lines():
             logger.log(logging.WARNING if line in waiting else logging.INFO, "reload: %s", line)

@@ -97,6 +97,8 @@ class SyncReportCall(LeaderCall[Epoch], frozen=True, array_like=True):
     #: `FILE:LINE` of each watch whose last run has failed. They are not in `blocked`, because an
     #: older leader would report them as warnings.
     failed_watches: Annotated[tuple[str, ...], Advisory] = ()
+    #: The changed settings and plugins that wait for a restart. Only names, never values.
+    pending_restart: Annotated[tuple[str, ...], Advisory] = ()
 
 
 class OwnRecords(msgspec.Struct, frozen=True, array_like=True):

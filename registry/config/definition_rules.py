@@ -52,6 +52,12 @@ STATUSES: tuple[KnownStatus, ...] = ("passing", "warning", "critical")
 _PORT_OR_URL = re.compile(r"(\[[^\]]*\]|[^:/]*):\d+(/|$)|(?!unix:)[A-Za-z][\w+.-]*://")
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
 
+#: Why a script check in a file is refused. The text is Consul's.
+SCRIPTS_DISABLED = (
+    "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
+    " 'enable_local_script_checks' to true"
+)
+
 
 class DefinitionRefused(ConfigError):
     """A well-formed definition has invalid values; `status` is the HTTP status to return.
@@ -174,11 +180,7 @@ def validate_script_permission(check: CheckDefinition, source: str, config: Agen
         if reason := remote_scripts_error(config):
             raise DefinitionRefused(reason, status=500)
     elif not (config.enable_script_checks or config.enable_local_script_checks):
-        raise DefinitionRefused(
-            "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
-            " 'enable_local_script_checks' to true",
-            status=500,
-        )
+        raise DefinitionRefused(SCRIPTS_DISABLED, status=500)
 
 
 def remote_scripts_error(config: AgentConfig) -> str:

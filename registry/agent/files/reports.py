@@ -14,9 +14,10 @@ from registry.calls.syncs import (
     TEXT_MAX,
     WATCH_KIND,
 )
+from registry.config.definition_rules import SCRIPTS_DISABLED
 from registry.config.files import FileFault
 from registry.config.loading import LoadedConfig
-from registry.errors import escape_bytes
+from registry.errors import ConfigError, escape_bytes
 from registry.values.definitions import WatchDefinition
 
 
@@ -50,12 +51,20 @@ def watch_places(watches: Sequence[WatchDefinition], loaded: LoadedConfig) -> tu
     return tuple(islice(places, BLOCKED_MAX))
 
 
+def _summary(error: ConfigError) -> str:
+    """Describe an error without its reason, which may quote a secret. The agent's log has that."""
+    if SCRIPTS_DISABLED in error.reason:
+        return (
+            "has a script check, but script checks are off until the agent is restarted with "
+            "enable_local_script_checks = true"
+        )
+    return f"has a mistake at {escape_bytes(error.field)}" if error.field else "cannot be loaded"
+
+
 def _records(fault: FileFault) -> Iterator[BlockedRecord]:
     error = fault.errors[0]
-    # The error's reason may quote a secret, so only the agent's log has it.
-    what = f"has a mistake at {escape_bytes(error.field)}" if error.field else "cannot be loaded"
     place = (error.file or "the configuration")[-TEXT_MAX:]
     ending = STOPS_START if fault.stops_start else ""
-    text = f"{what}: {fault.effect}"[: TEXT_MAX - len(ending)] + ending
+    text = f"{_summary(error)}: {fault.effect}"[: TEXT_MAX - len(ending)] + ending
     for service in fault.services or ("",):
         yield BlockedRecord("", FILE_KIND, place, service[:TEXT_MAX], "rejected", text)

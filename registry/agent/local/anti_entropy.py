@@ -179,6 +179,7 @@ class AntiEntropy:
         #: The denied records and faulty files that are reported to the leader.
         self.blocked: tuple[BlockedRecord, ...] = ()
         self.failed_watches: tuple[str, ...] = ()
+        self.pending_restart: tuple[str, ...] = ()
         self.blocked_changed = asyncio.Event()
         self._own_records = own_records
         #: One event for each caller of `next_full`. It is set when that caller's full sync has
@@ -455,6 +456,11 @@ class AntiEntropy:
     def report_failed_watches(self, places: tuple[str, ...]) -> None:
         if places != self.failed_watches:
             self.failed_watches = places
+            self.blocked_changed.set()
+
+    def report_pending_restart(self, names: tuple[str, ...]) -> None:
+        if names != self.pending_restart:
+            self.pending_restart = names
             self.blocked_changed.set()
 
     def _mark_leftovers(self, remote: OwnRecords) -> None:

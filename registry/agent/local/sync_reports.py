@@ -122,6 +122,7 @@ class SyncReports:
             synced=synced,
             blocked=self.sync.blocked,
             failed_watches=self.sync.failed_watches,
+            pending_restart=self.sync.pending_restart,
             tokens=self.tokens(),
             former_index=self.former_index(),
             refusal=self.refusal()[:TEXT_MAX],

@@ -234,7 +234,7 @@ _REMEDIES = {
 
 
 async def faulty_files(server: Server, caller: Caller) -> list[Finding]:
-    """Report the faulty files, plugins and watches of all agents."""
+    """Report the faulty files, plugins and watches of all agents, and their pending restarts."""
     faults = [
         Finding(
             severity="warning",
@@ -255,7 +255,17 @@ async def faulty_files(server: Server, caller: Caller) -> list[Finding]:
         )
         for node, place in server.syncs.failed_watches()
     ]
-    return faults + notes
+    restarts = [
+        Finding(
+            severity="note",
+            text=f"On {node}, the configuration has changed, and a restart is pending for: {keys}.",
+            remedy="Restart that agent to apply the change. Ask `registry operator ok-to-stop` "
+            "first.",
+            node=node,
+        )
+        for node, keys in server.syncs.pending_restarts()
+    ]
+    return faults + notes + restarts
 
 
 async def failing_tasks(server: Server, caller: Caller) -> list[Finding]:

@@ -118,6 +118,7 @@ class AgentSyncs:
         self._tokens: dict[str, dict[TokenKind, str]] = {}
         self._refusals: dict[str, str] = {}
         self._failed_watches: dict[str, list[str]] = {}
+        self._pending_restarts: dict[str, str] = {}
         self._term = -1
         self._term_began_s = 0.0
         #: By node, the id of the last epoch in which its agent has synced.
@@ -138,6 +139,7 @@ class AgentSyncs:
             self._tokens.pop(member.name, None)
             self._refusals.pop(member.name, None)
             self._failed_watches.pop(member.name, None)
+            self._pending_restarts.pop(member.name, None)
             self._synced_in.pop(member.name, None)
         self._members[member.name] = member
         self.changed.set()
@@ -156,6 +158,7 @@ class AgentSyncs:
         self._tokens[name] = {kind: it for kind, it in call.tokens.items() if len(it) <= TEXT_MAX}
         self._refusals[name] = call.refusal[:TEXT_MAX]
         self._failed_watches[name] = [it[:TEXT_MAX] for it in call.failed_watches[:BLOCKED_MAX]]
+        self._pending_restarts[name] = _listed(call.pending_restart)
         await self._former_indexes.note(call.former_index)
         epoch = self._epoch(name)
         if not epoch.needs_sync_after(call.synced) and self._synced_in.get(name) != epoch.id:
@@ -238,6 +241,13 @@ class AgentSyncs:
         )
         found = ((name, place) for name, places in reported for place in dict.fromkeys(places))
         return list(islice(found, LISTED_MAX))
+
+    def pending_restarts(self) -> list[tuple[str, str]]:
+        """Return each node that has settings that wait for a restart, with their names."""
+        self._note_term()
+        reported = self._pending_restarts.items()
+        found = ((node, names) for node, names in reported if names and node in self._connected)
+        return sorted(islice(found, LISTED_MAX))
 
     def _reported_records(self) -> Iterator[BlockedRecord]:
         oldest_s = time.monotonic() - 2 * REPORT_WAIT_S
@@ -354,6 +364,11 @@ class AgentSyncs:
             topics.append(PERMISSIONS_TOPIC)
         with self.state.machine.topics.waiting(tuple(topics)) as changed:
             await is_set_within(changed.event, limit_s)
+
+
+def _listed(names: tuple[str, ...]) -> str:
+    text = ", ".join(names)
+    return text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX].rpartition(', ')[0]} and more"
 
 
 def _must_report(member: Member) -> bool:

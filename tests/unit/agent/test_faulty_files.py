@@ -412,3 +412,39 @@ async def test_random_edits_and_restarts(
             await host.assert_no_start(f"{name}.json")
             (host.files / f"{name}.json").unlink()
             del model.states[name]
+
+
+async def file_findings(agent: Guarded, count: int) -> list[dict[str, Any]]:
+    """Wait until the agent's report has reached the leader, and return its findings."""
+
+    def of_files(findings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        return [each for each in findings if each["Check"] == "files"]
+
+    return of_files(await agent.until("operator/findings", lambda it: len(of_files(it)) == count))
+
+
+@pytest.mark.parametrize("is_set", [False, True], ids=["not set", "set since the start"])
+@pytest.mark.parametrize("kind", ["service", "check"])
+async def test_status_says_that_script_checks_are_off(host: Host, kind: str, is_set: bool) -> None:
+    check = {"name": "ready", "args": ["login", "s3cret"], "interval": "1h"}
+    async with host.agent("-dev") as agent:
+        host.write("agent", {"enable_local_script_checks": is_set})
+        host.write("web", {kind: check if kind == "check" else {"name": "web", "check": check}})
+        host.write("wrong", {"service": {"name": "db", "port": "s3cret"}})
+        await agent.send(RELOAD)
+        texts = [each["Text"] for each in await file_findings(agent, 2 + is_set)]
+    assert ["web.json" in each for each in texts if "script checks are off" in each] == [True]
+    assert ["wrong.json" in each for each in texts if "has a mistake" in each] == [True]
+    assert "s3cret" not in str(texts)
+
+
+async def test_status_notes_a_setting_that_waits_for_a_restart(host: Host) -> None:
+    async with host.agent("-dev") as agent:
+        host.write("agent", {"domain": "s3cret", "log_level": "warn"})
+        await agent.ok(RELOAD)
+        [found] = await file_findings(agent, 1)
+        assert found["Severity"] == "note"
+        assert found["Text"].endswith("a restart is pending for: domain.")
+        host.write("agent", {"log_level": "error"})
+        await agent.ok(RELOAD)
+        await file_findings(agent, 0)
