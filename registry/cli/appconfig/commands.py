@@ -39,6 +39,11 @@ def render(call: Invocation) -> None:
     $ registry appconfig render proxy -follow -register -port=80 \\
     $   -health=http://localhost/ -file=nginx.conf=/etc/nginx/nginx.conf \\
     $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
+
+    The format env quotes values for a shell, and `docker run --env-file` would keep those quotes.
+    For Docker, use exec and pass the names:
+
+    $ registry appconfig exec web -env=DB_PASSWORD -- docker run --rm --init -e DB_PASSWORD shop
     """
     if not (app := call.only_argument("APP")):
         raise UsageError("Missing APP argument")

@@ -53,7 +53,9 @@ SHARED = (
     _list("profile", "name", "A profile"),
     _text("instance", "id", "The id of the service instance, so that it takes part in rollouts."),
     _text("node", "name", "The node of the instance, if the agent does not hold it."),
-    Flag("format", "json, yaml, toml, env or properties. Default: json", default="json"),
+    Flag(
+        "format", "json, yaml, toml, properties, or env for a shell. Default: json", default="json"
+    ),
     switch("flat", "Write full names instead of a tree."),
     _list("out", "[format=]path", "Write the merged configuration to this file"),
     _list(
