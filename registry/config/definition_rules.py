@@ -52,12 +52,6 @@ STATUSES: tuple[KnownStatus, ...] = ("passing", "warning", "critical")
 _PORT_OR_URL = re.compile(r"(\[[^\]]*\]|[^:/]*):\d+(/|$)|(?!unix:)[A-Za-z][\w+.-]*://")
 _DNS_LABEL = re.compile(r"[A-Za-z0-9-]+")
 
-#: Why a script check in a file is refused. The text is Consul's.
-SCRIPTS_DISABLED = (
-    "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
-    " 'enable_local_script_checks' to true"
-)
-
 
 class DefinitionRefused(ConfigError):
     """A well-formed definition has invalid values; `status` is the HTTP status to return.
@@ -74,6 +68,10 @@ class DefinitionRefused(ConfigError):
     def reason_for_files(self) -> str:
         """The reason, followed by what to write in a file instead."""
         return f"{self.reason}; {self.remedy}" if self.remedy else self.reason
+
+
+class ScriptRefused(DefinitionRefused):
+    """A file has a script check, but script checks are off."""
 
 
 def validate_service(service: ServiceDefinition) -> None:
@@ -180,7 +178,11 @@ def validate_script_permission(check: CheckDefinition, source: str, config: Agen
         if reason := remote_scripts_error(config):
             raise DefinitionRefused(reason, status=500)
     elif not (config.enable_script_checks or config.enable_local_script_checks):
-        raise DefinitionRefused(SCRIPTS_DISABLED, status=500)
+        raise ScriptRefused(
+            "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or"
+            " 'enable_local_script_checks' to true",
+            status=500,
+        )
 
 
 def remote_scripts_error(config: AgentConfig) -> str:

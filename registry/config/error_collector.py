@@ -24,6 +24,10 @@ class MissingOnHost(InvalidKey):
     """A setting names a file or address that this host lacks. It may be valid on another host."""
 
 
+class ScriptsOff(InvalidKey):
+    """A definition in a file has a script check, but script checks are off."""
+
+
 class ErrorCollector(msgspec.Struct):
     """The errors found so far, in order."""
 

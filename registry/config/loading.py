@@ -25,6 +25,7 @@ from registry.config.definition_bodies import service_body, transformed_now
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definition_rules import (
     DefinitionRefused,
+    ScriptRefused,
     service_warnings,
     validate_check,
     validate_script_permission,
@@ -33,7 +34,7 @@ from registry.config.definition_rules import (
 )
 from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
-from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost
+from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost, ScriptsOff
 from registry.config.files import (
     AppliedFiles,
     ConfigSource,
@@ -458,7 +459,8 @@ class _Definitions:
                     try:
                         add[kind](source, where, mapping)
                     except DefinitionRefused as refused:
-                        raise InvalidKey(where, f"{where}: {refused.reason_for_files}") from None
+                        invalid = ScriptsOff if isinstance(refused, ScriptRefused) else InvalidKey
+                        raise invalid(where, f"{where}: {refused.reason_for_files}") from None
                     except ConfigError as error:
                         if error.field or error.file or len(error.errors) > 1:
                             raise

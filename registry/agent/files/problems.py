@@ -20,7 +20,8 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.records import FROM_API, FROM_FILE
 from registry.agent.watches.handlers import make_handler
-from registry.config.definition_rules import validate_script_permission
+from registry.config.definition_rules import ScriptRefused, validate_script_permission
+from registry.config.error_collector import ScriptsOff
 from registry.config.loading import LoadedConfig
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected
@@ -73,7 +74,10 @@ class DefinitionValidator:
                 if self.running_checks.get(check.id) != check:
                     prepare_check(check, FROM_FILE, self.config, self.plugins.check_type)
             except (Rejected, ConfigError) as cause:
-                error = ConfigError(str(cause), file=place, field=f"check {check.id}")
+                field = f"check {check.id}"
+                error = ConfigError(str(cause), file=place, field=field)
+                if isinstance(cause, ScriptRefused):
+                    error = ScriptsOff(field, f"{field}: {cause}", file=place)
                 yield Problem(error, critical_placeholder(check, error))
 
     def unusable_stored_checks(

@@ -14,7 +14,7 @@ from registry.calls.syncs import (
     TEXT_MAX,
     WATCH_KIND,
 )
-from registry.config.definition_rules import SCRIPTS_DISABLED
+from registry.config.error_collector import ScriptsOff
 from registry.config.files import FileFault
 from registry.config.loading import LoadedConfig
 from registry.errors import ConfigError, escape_bytes
@@ -53,7 +53,7 @@ def watch_places(watches: Sequence[WatchDefinition], loaded: LoadedConfig) -> tu
 
 def _summary(error: ConfigError) -> str:
     """Describe an error without its reason, which may quote a secret. The agent's log has that."""
-    if SCRIPTS_DISABLED in error.reason:
+    if isinstance(error, ScriptsOff):
         return (
             "has a script check, but script checks are off until the agent is restarted with "
             "enable_local_script_checks = true"
