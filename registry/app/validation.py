@@ -20,7 +20,7 @@ from registry.app.lint import Linter
 from registry.config.check_types import check_key
 from registry.config.definition_schema import Schema, definition_schema
 from registry.config.error_collector import ErrorCollector, MissingOnHost
-from registry.config.files import ConfigSource, Content, read_paths
+from registry.config.files import ConfigSource, Content, Unreadable, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
 from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
 from registry.config.protections import lost_protections, protections_error
@@ -86,7 +86,10 @@ def validate_paths(
             raise
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
-    findings = [*map(_failure, errors.found), *loaded.findings, *_keys(sources), *imported]
+    settings = [*loaded.key_findings, *_keys(sources)]
+    if any(isinstance(error, Unreadable) for error in errors.found):
+        settings = []  # that file may change the effect of any setting, so none was examined
+    findings = [*map(_failure, errors.found), *settings, *loaded.definition_findings, *imported]
     findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins, *stored, *unprotected]
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     # An agent starts in spite of these, so that an upgrade does not stop it.

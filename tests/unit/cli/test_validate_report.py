@@ -117,6 +117,21 @@ def test_only_a_certificate_that_was_read_is_blamed(
     assert "is not for" not in out
 
 
+@pytest.mark.parametrize("fault", ["syntax", "dangling link"])
+def test_settings_are_judged_only_if_all_files_can_be_read(
+    cli: RunCommand, directory: Path, fault: str
+) -> None:
+    (directory / "c.json").write_text('{"acl": {"default_policy": "deny"}, "prot": 1}')
+    assert "access control is off" in cli("validate", "d").out
+    if fault == "syntax":
+        (directory / "e.json").write_text('{"acl": {"enabled": true},}')
+    else:
+        (directory / "e.json").symlink_to("elsewhere")
+    out = cli("validate", "d").out
+    assert [each for each in ("access control is off", "bind_addr") if each in out] == []
+    assert all(each in out for each in ("d/e.json", "invalid config key prot", "service a_b"))
+
+
 def test_the_warning_of_a_rule_has_the_line_of_its_key(cli: RunCommand, directory: Path) -> None:
     (directory / "c.hcl").write_text("server = true\nbootstrap_expect = 1")
     assert "d/c.hcl:2   BootstrapExpect is set to 1" in cli("validate", "d").out
