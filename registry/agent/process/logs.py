@@ -35,6 +35,9 @@ from registry.runtime import start_state
 from registry.runtime.journal import with_priority
 from registry.values.sizes.limits import MESSAGE, escaped_json, printable, shortened
 
+#: The longest wait for a syslog whose queue is full. It blocks the event loop.
+_SYSLOG_WAIT_S = 0.1
+
 _LEVEL_NAMES = {"WARNING": "WARN", "CRITICAL": "ERROR"}
 
 #: Consul's module names by logger; the longest prefix wins.
@@ -203,13 +206,18 @@ class RotatingFile(logging.Handler):
 
 
 class Syslog(SysLogHandler):
-    """Logs to the local syslog. While none listens, it drops the lines, and warns once.
+    """Logs to the local syslog. While that is down or hangs, it drops lines, and warns once.
 
     The base class connects again for each line that it cannot send.
     """
 
     ident = "consul: "
     _failures = 0
+
+    def _connect_unixsocket(self, address: str) -> None:
+        super()._connect_unixsocket(address)  # type: ignore[misc]
+        # A burst of lines may fill the queue of a healthy syslog, so wait a little for that one.
+        self.socket.settimeout(0 if self._failures else _SYSLOG_WAIT_S)  # type: ignore[attr-defined]
 
     def emit(self, record: logging.LogRecord) -> None:
         before = self._failures
@@ -227,7 +235,7 @@ class Syslog(SysLogHandler):
             root_logger().warning(
                 'cannot write to syslog; it gets no lines until it listens: path=%s error="%s"',
                 self.address,
-                error.strerror,
+                error.strerror or error,
             )
 
 

@@ -8,6 +8,7 @@ import re
 import socket
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -192,6 +193,27 @@ def test_syslog_may_start_later_and_restart(
             logger.info("heard")
             assert re.fullmatch(rb"<134>consul: .* heard\0", syslog.recv(999, socket.MSG_DONTWAIT))
         assert "[WARN]" not in capsys.readouterr().out
+
+
+def test_a_syslog_that_hangs_does_not_hold_up_the_agent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(logs, "SYSLOG", "log")
+    logger = logging.getLogger("registry.agent")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as syslog:
+        syslog.bind("log")
+        syslog.setblocking(False)
+        logs.configure(AgentConfig(enable_syslog=True), logs.LogTap())
+        for _ in range(2000):  # more than the kernel queues
+            logger.info("unread")
+        out, err = capsys.readouterr()
+        assert (out.count("unread"), out.count("cannot write to syslog"), err) == (2000, 1, "")
+        with suppress(BlockingIOError):
+            while syslog.recv(999):
+                pass
+        logger.info("heard")
+        assert syslog.recv(999).endswith(b" heard\0")
 
 
 async def test_a_live_view_may_show_more_than_the_agent_logs(
