@@ -41,9 +41,10 @@ def render(call: Invocation) -> None:
     $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
 
     The format env quotes values for a shell, and `docker run --env-file` would keep those quotes.
-    For Docker, use exec and pass the names:
+    For Docker, use exec and pass the names. First remove a container that did not stop in time:
 
-    $ registry appconfig exec web -env=DB_PASSWORD -- docker run --rm --init -e DB_PASSWORD shop
+    $ registry appconfig exec web -env=DB_PASSWORD -- sh -c 'docker rm -f shop 2>/dev/null
+    $   exec docker run --rm --init --name=shop -e DB_PASSWORD shop'
     """
     if not (app := call.only_argument("APP")):
         raise UsageError("Missing APP argument")
