@@ -18,6 +18,7 @@ from pathlib import Path
 
 from registry.agent.process.log_files import is_device
 from registry.agent.process.logs import log_path
+from registry.config.data_dir import own_directory
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.values import AgentConfig, UnixSockets
 from registry.runtime import start_state
@@ -36,9 +37,9 @@ def host_errors(config: AgentConfig) -> ErrorCollector:
 
 
 def validate_write_permissions(config: AgentConfig) -> None:
-    """Raise `ConfigError` if this process may not write a log or the pid file. Creates nothing."""
+    """Raise `ConfigError` if this process may not write what a start does. Creates nothing."""
     errors = ErrorCollector()
-    for key, name in _written_files(config):
+    for key, name in (*_written_files(config), *_written_directories(config)):
         path = Path(name).absolute()
         if is_device(path):  # a trial start has another /dev/stdout than the agent
             continue
@@ -103,10 +104,16 @@ def _addresses(config: AgentConfig) -> Iterator[MissingOnHost]:
             yield MissingOnHost(key, f"{key}: cannot listen on {address}: {reason}")
 
 
+def _socket_paths(config: AgentConfig) -> Iterator[tuple[str, str, Path]]:
+    """Yield the key, the address and the path of each Unix socket."""
+    for key, address in dict.fromkeys(_listeners(config)):
+        if address.startswith("unix://"):
+            yield key, address, Path(start_state.socket_path(address.removeprefix("unix://")))
+
+
 def _unix_sockets(config: AgentConfig) -> Iterator[MissingOnHost]:
-    found = {key: address for key, address in _listeners(config) if address.startswith("unix://")}
-    for key, address in found.items():
-        path = Path(start_state.socket_path(address.removeprefix("unix://")))
+    found = list(_socket_paths(config))
+    for key, address, path in found:
         if reason := _socket_error(path, config):
             yield MissingOnHost(key, f"{key}: cannot listen on {address}: {reason}")
     if found:
@@ -149,6 +156,14 @@ def _written_files(config: AgentConfig) -> Iterator[tuple[str, str]]:
     if config.audit.enabled:
         for sink in config.audit.sink.values():
             yield "audit.sink", sink.path
+
+
+def _written_directories(config: AgentConfig) -> Iterator[tuple[str, str]]:
+    """Yield the key and the path of each directory in which a start creates files."""
+    if config.data_dir and not config.dev_mode:
+        yield "data_dir", str(own_directory(config.data_dir))
+    for key, _, path in _socket_paths(config):
+        yield key, str(path.parent)
 
 
 def _has_directory(path: str | Path, config: AgentConfig) -> bool:

@@ -63,3 +63,20 @@ async def test_a_file_that_the_start_must_write(
         not is_writable,
     )
     assert os.listdir(tmp_path) == ["agent.json"]
+
+
+@needs_linux("/proc")
+@pytest.mark.parametrize("folder", [".", "/proc/sys"])
+@pytest.mark.parametrize("key", ["addresses.http", "data_dir"])
+async def test_a_folder_that_the_start_must_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, key: str, folder: str
+) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket must be short
+    ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))
+    settings = {"server": True, "bind_addr": "127.0.0.1", "ports": ports, "data_dir": "data"}
+    socket = {"addresses": {"http": f"unix://{folder}/http"}}
+    settings |= {key: f"{folder}/data"} if key == "data_dir" else socket
+    (file := tmp_path / "agent.json").write_text(json.dumps(settings))
+    trial = await trial_start.run_trial("a", [f"-config-file={file}"])
+    assert trial.has_passed == (folder == ".")
+    assert (f"because of {key}" in trial.objection) == (folder != ".")
