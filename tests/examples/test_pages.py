@@ -9,29 +9,12 @@ from pathlib import Path
 import pytest
 
 from tools.docs.manual import DOCS
-from tools.docs.terminal import SHELLS, Step, copy_demo, follow, steps
+from tools.docs.terminal import FOLLOWED, SHELLS, Step, copy_demo, follow, steps
 from tools.releases.requirements import REPOSITORY
 
 README = REPOSITORY / "README.md"
-PAGES = [
-    "services.md",
-    "discovery.md",
-    "keys.md",
-    "differences.md",
-    "config-server.md",
-    "rollouts.md",
-    "connect.md",
-    "environments.md",
-    "config-reference.md",
-    "traffic.md",
-    "agentless.md",
-    "plugins.md",
-    "plugin-recipes.md",
-    "access-control.md",
-    "encryption.md",
-    "operations.md",
-    "troubleshooting.md",
-]
+PAGES = [page for page, test in FOLLOWED.items() if REPOSITORY / test == Path(__file__)]
+PAGES.remove("tutorial.md")  # it has a test of its own
 
 #: The commands that the README names outside its blocks, with what it says of them.
 IN_SENTENCES = """
@@ -66,11 +49,6 @@ def test_a_reader_can_follow_the_tutorial_and_causes_each_warning(tmp_path: Path
     assert set(re.findall(r"\[(?:TRACE|DEBUG|WARN|ERROR)\] +(.*?)(?: output=| from=|\n)", log)) == {
         "agent: Check is now critical: check=service:web",  # the reader stops the file server
     }
-
-
-@pytest.mark.parametrize("page", ["tutorial.md", "concepts.md", "docker-compose.md", *PAGES])
-def test_each_block_is_run_or_says_why_not(page: str) -> None:
-    assert steps((DOCS / page).read_text())
 
 
 @pytest.mark.slow

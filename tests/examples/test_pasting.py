@@ -11,7 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tools.docs.terminal import BLOCK, STEP
+from tools.docs.blocks import BLOCK
+from tools.docs.terminal import STEP
 from tools.releases.requirements import REPOSITORY
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|\$\([^()]*\)|[^"])*["]""", re.S)

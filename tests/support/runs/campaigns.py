@@ -207,6 +207,10 @@ CAMPAIGNS = {
         "the chart's pods on PostgreSQL are updated, killed and replaced; needs no cluster",
         _tests("tests/examples/test_helm_chart.py -m campaign --timeout=900"),
     ),
+    "hosts": Campaign(
+        "the manual's recipes on Debian hosts with systemd, beside real programs; needs root",
+        _tests("tests/hosts -v --timeout=1200"),
+    ),
     "failover": Campaign(
         "kill the leader 50 times under load, and restart each agent 10 times",
         _tests("tests/cluster/test_failover.py tests/cluster/test_server_kill.py -s"),

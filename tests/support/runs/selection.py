@@ -40,6 +40,8 @@ ACCEPTED_SKIPS = (
     "the engine says that it forgets everything when closed",
     "root may read everything",
     "no IPv6 here",
+    "hosts with systemd need root",
+    "hosts with systemd are refused",
     "cannot make a PID namespace",
     "mounting is not permitted here",
     "this file system",

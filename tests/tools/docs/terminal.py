@@ -5,11 +5,11 @@
 * It types each command of a `console` block. The command must succeed, and it or a background job
   must print the lines below it, in that order. Other lines may come between; … is any text.
   A command continues after a backslash, within single quotes, and through a here-document.
-* It saves a block whose paragraph says "Save … as `FILE`". Other blocks of data are only shown.
+* It saves a block whose paragraph says "Save … as `FILE`". An absolute path needs sudo.
+* It leaves out the blocks that others run: see `blocks.py`.
 
-Comments on the lines before a block change that:
+Comments on the lines before a block change how it is typed:
 
-    <!-- not run: REASON -->    required for each other block of commands or code
     <!-- status: 2 -->          the exit status of the block's last command
     <!-- repeat: REASON -->     each command that shows output is repeated until it prints that
     <!-- keeps running: REASON -->  the last command does not end, so it becomes a background job
@@ -23,7 +23,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -33,6 +32,7 @@ import pytest
 
 from registry.testing.process import wait_until
 from support.platforms.client_packages import need
+from tools.docs.blocks import RUNNER_MARKS, Block, blocks
 from tools.releases.requirements import REPOSITORY
 
 LIMIT_S = 90.0
@@ -44,14 +44,38 @@ SHELLS = {
     "zsh": ["env", "PS1=", "PS2=", "zsh", "-fis", "--no-monitor", "--no-zle", "--no-promptcr"],
 }
 
+#: The pages of the manual whose unmarked blocks are typed, and the test that types them.
+FOLLOWED = {
+    "datacenters.md": "tests/examples/test_datacenters.py",
+    "docker-compose.md": "tests/examples/test_compose.py",
+    **dict.fromkeys(
+        (
+            "tutorial.md",
+            "services.md",
+            "discovery.md",
+            "keys.md",
+            "differences.md",
+            "config-server.md",
+            "rollouts.md",
+            "connect.md",
+            "environments.md",
+            "config-reference.md",
+            "traffic.md",
+            "agentless.md",
+            "plugins.md",
+            "plugin-recipes.md",
+            "access-control.md",
+            "encryption.md",
+            "operations.md",
+            "troubleshooting.md",
+        ),
+        "tests/examples/test_pages.py",
+    ),
+}
+
 #: The languages of blocks that are not programs.
 DATA = {"", "text", "json", "hcl", "yaml", "toml", "ini", "properties", "xml"}
 
-BLOCK = re.compile(
-    r"^(?P<marks>(?: *<!--[^\n]*-->\n+)*)"
-    r"(?P<indent> *)```(?P<language>\w*)\n(?P<text>.*?)^(?P=indent)```",
-    re.M | re.S,
-)
 STEP = re.compile(
     r"^\$ (?P<command>.*<<'?(?P<end>\w+).*\n(?:.*\n)*?(?P=end)$"
     r"""|(?:\\\n|"[^"\n]*"| #.*|'[^']*'|.)*)\n"""
@@ -76,31 +100,22 @@ def section(document: Path, heading: str) -> str:
 
 
 def steps(text: str) -> list[Step]:
-    """Return what the reader of a text types. Raises `ValueError` for a block that is left out."""
-    found: list[Step] = []
-    start = 0
-    for block in BLOCK.finditer(text):
-        paragraph = text[start : block.start()].strip().rpartition("\n\n")[2]
-        found += _steps_of(block, " ".join(paragraph.split()))
-        start = block.end()
-    return found
+    """Return what the reader of a text types. Raises `ValueError` for code that nobody runs."""
+    own = [each for each in blocks(text) if not RUNNER_MARKS & each.marks.keys()]
+    for each in own:
+        if each.language not in DATA and not steps_of(each):
+            raise ValueError(f"run this block, save it, or mark who runs it:\n{each.text}")
+    return [step for each in own for step in steps_of(each)]
 
 
-def _steps_of(block: re.Match[str], paragraph: str) -> list[Step]:
-    marks = dict(re.findall(r"<!-- *(.*?)(?:: (.*?))? *-->", block["marks"]))
-    text = textwrap.dedent(block["text"])
-    if not marks.keys() <= {"not run", "status", "repeat", "keeps running"} or not all(
-        marks.values()
-    ):
-        raise ValueError(f"an unknown mark, or one without a reason: {block['marks']}")
-    if "not run" in marks:
+def steps_of(block: Block) -> list[Step]:
+    """Return what the reader types for a block: nothing, unless it has commands or is saved."""
+    text, marks = block.text, block.marks
+    if saved := re.search(r"\b[Ss]ave\b[^`]* as `([^`]+)`", block.paragraph):
+        save = f"sudo tee >/dev/null {saved[1]}" if saved[1][0] == "/" else f"cat >{saved[1]}"
+        return [Step(f"{save} <<'END_OF_FILE'\n{text}END_OF_FILE", [])]
+    if block.language != "console" or not text.startswith("$ "):
         return []
-    if saved := re.search(r"\b[Ss]ave\b[^`]* as `([^`]+)`", paragraph):
-        return [Step(f"cat >{saved[1]} <<'END_OF_FILE'\n{text}END_OF_FILE", [])]
-    if block["language"] in DATA:
-        return []
-    if block["language"] != "console" or not text.startswith("$ "):
-        raise ValueError(f"run this block, save it, or mark it <!-- not run: REASON -->:\n{text}")
     repeats = "repeat" in marks
     *first, last = (
         Step(each["command"], each["shown"].splitlines(), repeats=repeats and bool(each["shown"]))
