@@ -173,11 +173,8 @@ def _validate_connection(call: Invocation) -> None:
     """
     has_token = token_of(Settings(token=call["token"], token_file=call["token-file"]))
     with fails_as(QUERY_FAILED):
-        try:
-            call.client.get("/v1/agent/self")
-        except ApiError as error:
-            if not (has_token and error.text.startswith("Permission denied")):
-                raise
+        # Every known token may read the list, so the agent logs no denial.
+        call.client.get("/v1/agent/services" if has_token else "/v1/agent/self")
 
 
 def _stream(call: Invocation) -> None:

@@ -105,6 +105,17 @@ async def test_the_watch_command_names_a_missing_permission(
             assert ("key:read" in capsys.readouterr().err) == is_named
 
 
+async def test_the_watch_command_needs_a_known_token_but_no_agent_read(
+    capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    async with guarded_agent() as agent:
+        await agent.run_command(await agent.token(key="p/:read"), "watch", "-type=key", "-key=p/a")
+        assert capsys.readouterr() == ("null\n", "")
+        assert "Permission denied" not in caplog.text
+        await agent.run_command("unknown", "watch", "-type=key", "-key=p/a", "true")
+        assert "ACL not found" in capsys.readouterr().err
+
+
 async def test_a_reload_reruns_only_failed_handlers_of_states(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
