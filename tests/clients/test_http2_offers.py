@@ -10,6 +10,7 @@ import pytest
 
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
+from tools.docs.blocks import properties
 
 pytestmark = pytest.mark.slow
 
@@ -58,9 +59,7 @@ def test_a_spring_boot_application(
     settings = {
         "server.port": port,
         "server.address": "127.0.0.1",
-        "spring.application.name": "shop",
-        "spring.config.import": "consul:",
-        "spring.cloud.consul.host": "127.0.0.1",
+        **properties("discovery.md", "spring.config.import"),
         "spring.cloud.consul.port": agent.ports["http"],
         "spring.cloud.consul.discovery.hostname": "127.0.0.1",
         "spring.cloud.consul.discovery.health-check-interval": "1s",

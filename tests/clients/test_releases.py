@@ -22,6 +22,7 @@ from registry.testing.process import wait_until
 from support.access.guarded import GuardedThread, guarded_thread
 from support.platforms.client_packages import CLIENTS
 from support.plugins.packages import PLUGINS
+from tools.docs.blocks import properties
 
 pytestmark = pytest.mark.slow
 
@@ -119,17 +120,17 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AppAgent]:
 
 
 def consul_config(site: AppAgent) -> dict[str, str]:
-    prefix = "_appconfig/${spring.application.name}/${spring.profiles.active}/INSTANCE/spring"
-    return {
-        "spring.config.import": "consul:",
-        "spring.cloud.consul.config.prefixes[0]": prefix,
-    }
+    shown = properties("connect.md", "spring.cloud.consul.config.prefixes[0]")
+    own = {name: value.replace("shop-1", "INSTANCE") for name, value in shown.items()}
+    return {"spring.config.import": "consul:", **own}
 
 
 def starter_config(site: AppAgent) -> dict[str, str]:
-    url = f"http://{site.agent.address}/spring-config/instance=INSTANCE"
+    (shown,) = properties("connect.md", "spring.config.import").values()
     return {
-        "shop.import": f"configserver:{url}",
+        "shop.import": shown.replace("localhost:8500", site.agent.address).replace(
+            "shop-1", "INSTANCE"
+        ),
         "spring.cloud.config.import-check.enabled": "false",  # it does not see through a variable
         "spring.cloud.config.token": site.token,
         "spring.cloud.consul.config.enabled": "false",

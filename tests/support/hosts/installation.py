@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -72,9 +71,7 @@ class Installation:
 
     def token(self, options: str) -> str:
         """Create a token with the options of `acl token create`, and return its secret."""
-        return re.findall(r"SecretID: +(\S+)", self.admin(f"registry acl token create {options}"))[
-            0
-        ]
+        return self.admin(f"registry acl token create {options} | awk '/^SecretID/ {{print $2}}'")
 
     def token_for(self, name: str, rules: str) -> str:
         """Create a policy, and return the secret of a token that has only that policy."""

@@ -149,9 +149,12 @@ def skip_unless_possible() -> None:
 def open_lab(directory: Path) -> Iterator[Lab]:
     """Yield a lab without hosts. At the end, its processes end and its disks are deleted."""
     lab = Lab(directory)
-    try:
-        yield lab
-    finally:
-        for machine in (lab.desk, *lab.hosts.values()):
-            machine.log_out()
-        lab.call("down")
+    # This process ends the lab when its input closes, and so also if the tests are killed.
+    down = ["sh", "-c", 'read -r _; exec "$@"', "-", *lab.command("down")]
+    with subprocess.Popen(down, stdin=subprocess.PIPE, start_new_session=True) as guard:
+        try:
+            yield lab
+        finally:
+            for machine in (lab.desk, *lab.hosts.values()):
+                machine.log_out()
+    assert guard.returncode == 0, "the lab's processes have not ended"

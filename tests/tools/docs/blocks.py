@@ -75,3 +75,9 @@ def recipe(name: str) -> Block:
     """Return the block that has the mark `<!-- hosts: NAME -->`."""
     (found,) = (each for each in recipes() if each.marks["hosts"] == name)
     return found
+
+
+def properties(page: str, name: str) -> dict[str, str]:
+    """Return the values of the page's one block of Java properties that sets `name`."""
+    (found,) = (each for each in blocks((DOCS / page).read_text()) if f"{name}=" in each.text)
+    return dict(line.partition("=")[::2] for line in found.text.splitlines())
