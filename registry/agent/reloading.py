@@ -42,7 +42,7 @@ from registry.agent.watches.manager import Watches
 from registry.config.definition_bodies import transformed
 from registry.config.definition_rules import with_minimums
 from registry.config.edits import edits
-from registry.config.error_collector import ErrorCollector
+from registry.config.error_collector import ErrorCollector, ScriptsOff
 from registry.config.files import FileFault
 from registry.config.loading import (
     LoadedConfig,
@@ -274,7 +274,12 @@ class Reloader:
         return replace(new, checks=tuple(checks))
 
     async def _note_files(self, loaded: LoadedConfig) -> None:
-        self._report(loaded.files.faults)
+        faults = loaded.files.faults
+        # Script checks may be off only until the next start, which reads the setting in the files.
+        may_start = any(it.stops_start and isinstance(it.errors[0], ScriptsOff) for it in faults)
+        if may_start and not await asyncio.to_thread(self._would_fail_to_start):
+            faults = tuple(replace(each, stops_start=False) for each in faults)
+        self._report(faults)
         if self._data_dir and self._flags.paths:
             await asyncio.to_thread(self._store, self._data_dir, loaded)
 

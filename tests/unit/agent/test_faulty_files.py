@@ -438,6 +438,18 @@ async def test_status_says_that_script_checks_are_off(host: Host, kind: str, is_
     assert "s3cret" not in str(texts)
 
 
+@pytest.mark.parametrize("is_set", [False, True], ids=["not set", "set since the start"])
+async def test_a_script_check_stops_the_next_start_only_if_no_file_allows_it(
+    host: Host, is_set: bool
+) -> None:
+    check = {"name": "ready", "args": ["true"], "interval": "1h"}
+    async with host.agent("-dev") as agent:
+        host.write("agent", {"enable_local_script_checks": is_set, "check": check})
+        await agent.send(RELOAD)
+        [found] = await file_findings(agent, 1)
+    assert ("stop the agent's next start" in found["Text"]) is not is_set
+
+
 async def test_status_notes_a_setting_that_waits_for_a_restart(host: Host) -> None:
     async with host.agent("-dev") as agent:
         host.write("agent", {"domain": "s3cret", "log_level": "warn"})
