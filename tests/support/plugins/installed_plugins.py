@@ -18,7 +18,12 @@ import pytest
 from registry.plugins.discovery import IGNORE_VARIABLE
 from support.plugins.packages import PLUGIN_NAMES, ignore_plugins
 
-FOLDERS_WITH_PLUGINS = ("tests/cluster/", "tests/conformance/", "tests/from_consul/")
+FOLDERS_WITH_PLUGINS = (
+    "tests/cluster/",
+    "tests/conformance/",
+    "tests/from_consul/",
+    "tests/hosts/",
+)
 
 _cached_entry_points = cache(entry_points)
 
