@@ -53,7 +53,12 @@ def _time_error(token: _Registered, settings: JwtSettings, now_s: float) -> str 
     start_s = max(starts, default=end_s - leeway_s(settings.not_before_leeway, LIFETIME_S))
     skew_s = leeway_s(settings.clock_skew_leeway, CLOCK_SKEW_S)
     if now_s + skew_s < start_s:
-        return "the token is not valid yet"
+        if starts:
+            return "the token is not valid yet"
+        return (
+            "the token has no iat or nbf claim, so it is valid only shortly before its exp; "
+            "add iat to the token, or raise the auth method's NotBeforeLeeway"
+        )
     return "the token has expired" if now_s - skew_s >= end_s else None
 
 

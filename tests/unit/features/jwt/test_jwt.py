@@ -109,7 +109,7 @@ def claims_of(claims: Any, config: dict[str, Any]) -> LoginClaims:
             {"NotBeforeLeeway": "1s"},
             {"iat": None, "exp": NOW + 61},
             {"iat": None, "exp": NOW + 62},
-            "not valid yet",
+            "no iat or nbf claim.*NotBeforeLeeway",
         ),
         ({"boundissuer": "abc"}, {"iss": "abc"}, {"iss": "ab"}, "iss claim"),
         ({"BoundAudiences": ["us"]}, {"aud": ["others", "us"]}, {}, "aud claim"),
