@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -25,7 +26,7 @@ from tools.docs.manual import DOCS
 from tools.docs.terminal import steps, terminal
 
 ROOT = Path(__file__).resolve().parents[2]
-CLUSTER = ROOT / "examples" / "local_cluster" / "cluster.py"
+CLUSTER = ROOT / re.findall(r"\$ python (\S+)", (DOCS / "docker-compose.md").read_text())[0]
 
 pytestmark = [
     pytest.mark.slow,

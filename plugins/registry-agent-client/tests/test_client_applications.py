@@ -174,6 +174,20 @@ async def test_the_program_of_the_readme(agent: Client, monkeypatch: pytest.Monk
     await eval(program, {"Registry": Registry, "Settings": Database, "write_report": write_report})
 
 
+async def test_the_example_of_keys(agent: Client) -> None:
+    class Printed(Exception):
+        """Ends the example's endless watch."""
+
+    def stop(entry: object) -> None:
+        raise Printed(entry)
+
+    (text,) = re.findall(r"(?ms)^```python\n(await registry.kv.*?)^```", README)
+    program = compile(text, "README.md", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    async with Registry(agent.settings.address) as registry:
+        with pytest.raises(Printed, match="None"):  # the example has deleted the key
+            await eval(program, {"registry": registry, "print": stop})
+
+
 @pytest.mark.slow
 def test_an_application_survives_the_leader_and_its_agent(tmp_path: Path) -> None:
     def has_changed_to(step: str) -> bool:

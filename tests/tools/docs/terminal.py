@@ -46,6 +46,7 @@ SHELLS = {
 
 #: The pages of the manual whose unmarked blocks are typed, and the test that types them.
 FOLLOWED = {
+    "concepts.md": "tests/examples/test_local_cluster.py",
     "datacenters.md": "tests/examples/test_datacenters.py",
     "docker-compose.md": "tests/examples/test_compose.py",
     **dict.fromkeys(

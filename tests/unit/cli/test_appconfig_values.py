@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -159,7 +160,8 @@ def test_the_manuals_nested_model_reads_the_variables(run: Run) -> None:
     pytest.importorskip("pydantic_settings", minversion="2.8")
     page = (Path(registry.__file__).parent / "docs" / "python.md").read_text()
     (code,) = re.findall(r"(?s)# nested_settings.py\n(.*?)```", page)
-    words = "-profile=nested", "-env=DB_*", "-once", "--", sys.executable, "-c", code
+    (options,) = re.findall(r"exec shop (.*) python nested_settings.py", page)
+    words = "-profile=nested", *shlex.split(options), sys.executable, "-c", code
     assert run("exec", *words)[:2] == (0, "host='db1' pool_size=7 limit=None\n")
 
 

@@ -4,6 +4,9 @@ Source: https://github.com/hashicorp/yamux/blob/master/spec.md
 
 A frame has a header of 12 bytes. Each direction of a stream has a window: the bytes that the sender
 may still send. The receiver enlarges it as it consumes them. Only the client opens streams here.
+
+The one maintained implementation in Python is a part of py-libp2p. It runs only on trio and on
+libp2p's own connections, and brings nearly 30 packages.
 """
 
 from __future__ import annotations
