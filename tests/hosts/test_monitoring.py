@@ -77,6 +77,11 @@ def test_prometheus_finds_the_instances_and_judges_their_release(hosts: Installa
     )
     job = recipe("prometheus-discovery").replacing("ACL-TOKEN", reader)
     web.run("systemctl stop prometheus; cat >/usr/bin/prometheus", Path(official).read_bytes())
+    # Debian's build has such paths as its defaults.
+    paths = (
+        "--config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/var/lib/prometheus/new"
+    )
+    web.write("/etc/default/prometheus", f'ARGS="{paths}"\n')
     web.write("/etc/prometheus/prometheus.yml", "global: {scrape_interval: 5s}\n" + job.text)
     hosts.configure(
         hosts.servers, recipe("prometheus-judge").replacing("prometheus.example.net", "web-1")
