@@ -39,8 +39,8 @@ def hosts(lab: Lab, archive: Path, request: pytest.FixtureRequest) -> Installati
 
 @pytest.fixture(autouse=True)
 def _journals(lab: Lab) -> Iterator[None]:
-    """Print the agents' last warnings, which pytest shows if the test has failed."""
+    """Print the agents' last warnings and the failed units, which pytest shows for a failure."""
     yield
     for name, host in lab.hosts.items():
-        lines = host.attempt("journalctl -q -u registry -p warning -n 15 -o cat").stdout.decode()
-        print(f"--- {name}\n{lines}", end="")
+        script = "journalctl -q -u registry -p warning -n 15 -o cat; systemctl --failed --quiet"
+        print(f"--- {name}\n{host.attempt(script).stdout.decode()}", end="")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-from pathlib import Path
 
 import pytest
 
 from support.hosts.installation import Installation
 from support.hosts.lab import Host
+from support.hosts.programs import from_conda
 from tools.docs.blocks import recipe
 from tools.releases.requirements import REPOSITORY
 
@@ -69,18 +68,15 @@ def test_a_chat_hears_of_a_service_that_is_down(hosts: Installation) -> None:
 
 
 def test_prometheus_finds_the_instances_and_judges_their_release(hosts: Installation) -> None:
-    if not (official := os.environ.get("REGISTRY_TEST_PROMETHEUS")):
-        pytest.skip("name a prometheus that has consul_sd_configs in REGISTRY_TEST_PROMETHEUS")
+    official = from_conda("prometheus", "2.34.0")  # Debian's build lacks consul_sd_configs
     web = hosts["web-1"]
     reader = hosts.token_for(
         "discovery", 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }'
     )
     job = recipe("prometheus-discovery").replacing("ACL-TOKEN", reader)
-    web.run("systemctl stop prometheus; cat >/usr/bin/prometheus", Path(official).read_bytes())
+    web.run("systemctl stop prometheus; cat >/usr/bin/prometheus", official.read_bytes())
     # Debian's build has such paths as its defaults.
-    paths = (
-        "--config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/var/lib/prometheus/new"
-    )
+    paths = "--config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/tmp/metrics"
     web.write("/etc/default/prometheus", f'ARGS="{paths}"\n')
     web.write("/etc/prometheus/prometheus.yml", "global: {scrape_interval: 5s}\n" + job.text)
     hosts.configure(

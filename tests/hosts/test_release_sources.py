@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
-import shutil
 
 import pytest
 
 from support.hosts.certificates import serve_as
 from support.hosts.installation import SERVERS, Installation
+from support.hosts.programs import from_conda
 from tools.docs.blocks import Block, recipe
 
 pytestmark = pytest.mark.campaign
@@ -116,10 +115,8 @@ def test_a_pipeline_waits_for_commits_that_are_fetched_over_ssh(
 
 
 def test_a_password_from_vault_is_released_and_rotated(hosts: Installation) -> None:
-    if not (vault := os.environ.get("REGISTRY_TEST_VAULT") or shutil.which("vault")):
-        pytest.skip("install vault, or set REGISTRY_TEST_VAULT")
     desk = hosts.desk
-    desk.run(f"ln -s {shlex.quote(vault)} bin/vault; mkdir vault")
+    desk.run(f"ln -s {from_conda('vault', '2.0.1')} bin/vault; mkdir vault")
     variables = "VAULT_ADDR=https://desk:8200 VAULT_CACERT=~/vault/vault-ca.pem"
     desk.terminal.run(f"export {variables} DBUS_SESSION_BUS_ADDRESS=/dev/null NEW=second", [])
     options = "-dev-tls-cert-dir=$HOME/vault -dev-tls-san=desk -dev-listen-address=10.0.0.254:8200"
