@@ -42,8 +42,8 @@ from registry.agent.watches.manager import Watches
 from registry.config.definition_bodies import transformed
 from registry.config.definition_rules import with_minimums
 from registry.config.edits import edits
-from registry.config.error_collector import ErrorCollector, ScriptsOff
-from registry.config.files import FileFault
+from registry.config.error_collector import ErrorCollector, MissingOnHost
+from registry.config.files import FileFault, Unreadable
 from registry.config.loading import (
     LoadedConfig,
     file_formats,
@@ -62,6 +62,7 @@ from registry.config.skipped_files import PLUGIN_SUFFIXES
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, RegistryError, Rejected
 from registry.plugins.collection import FORMATS_HOOK
+from registry.plugins.discovery import in_directories
 from registry.plugins.lifecycle import Lifecycle
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.catalog import fold
@@ -275,8 +276,8 @@ class Reloader:
 
     async def _note_files(self, loaded: LoadedConfig) -> None:
         faults = loaded.files.faults
-        # Script checks may be off only until the next start, which reads the setting in the files.
-        may_start = any(it.stops_start and isinstance(it.errors[0], ScriptsOff) for it in faults)
+        # The next start may accept what this process cannot: scripts, or the keys of a new plugin.
+        may_start = any(each.stops_start for each in faults)
         if may_start and not await asyncio.to_thread(self._would_fail_to_start):
             faults = tuple(replace(each, stops_start=False) for each in faults)
         self._report(faults)
@@ -310,12 +311,25 @@ class Reloader:
 
     def validate_files(self) -> None:
         """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""
-        selection = FileSelection(self._flags, self._plugins)
-        settings = selection.settings()
-        config = settings.config
-        selection.definitions(settings, self._validator(config))
-        host_errors(config).raise_any()
-        validate_storage_engine(config, self._plugins)
+        has_new_plugins = self._has_new_plugins()
+        try:
+            selection = FileSelection(self._flags, self._plugins)
+            settings = selection.settings()
+            config = settings.config
+            selection.definitions(settings, self._validator(config))
+            host_errors(config).raise_any()
+            validate_storage_engine(config, self._plugins)
+        except ConfigError as error:
+            # Only a new process knows the keys of a new plugin. `ok-to-stop` starts one.
+            is_certain = any(isinstance(it, Unreadable | MissingOnHost) for it in error.errors)
+            if is_certain or not has_new_plugins:
+                raise
+
+    def _has_new_plugins(self) -> bool:
+        """Whether a start would load further plugins from directories. Raises `ConfigError`."""
+        wanted = plugin_selection(self._flags, file_formats(self._plugins))
+        found = in_directories([*map(Path, self._flags.plugin_dirs), *wanted.directories()])
+        return any(wanted.wants(it.name) and not self._plugins.has(it.name) for it in found)
 
     def _would_fail_to_start(self) -> bool:
         try:

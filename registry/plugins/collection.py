@@ -124,19 +124,23 @@ class Plugins:
                 plugins.add(name, plugin, source=BUILTIN)
             else:
                 plugins._note_disabled(name, BUILTIN, "")
-        found = [*installed(), *in_directories(plugin_dirs)]
+        found = [*installed(), *in_directories([*plugin_dirs, *wanted.directories()])]
         plugins._ours = {each.name for each in found if each.is_ours}
         names = [*(builtins.keys() - {BUILTIN}), *(each.name for each in found)]
         for key in ("enable", "require", "order"):
             for name in getattr(wanted, key):
                 if name not in names:
                     raise plugins._unknown(name, names, f"plugins.{key}")
-        for each in sorted(found, key=lambda each: wanted.sort_key(each.name)):
-            if wanted.wants(each.name):
-                plugins._load(each)
-            else:
-                plugins._note_disabled(each.name, each.source, each.version)
+        plugins.load_found(found, wanted)
         return plugins
+
+    def load_found(self, found: Iterable[FoundPlugin], selection: PluginSelection) -> None:
+        """Load those of the plugins that `selection` wants. Errors are recorded, not raised."""
+        for each in sorted(found, key=lambda each: selection.sort_key(each.name)):
+            if selection.wants(each.name):
+                self._load(each)
+            else:
+                self._note_disabled(each.name, each.source, each.version)
 
     def add(self, name: str, plugin: object, *, source: str = "", version: str = "") -> None:
         """Register a loaded module or object. Errors in its hooks are recorded, not raised."""
@@ -174,6 +178,10 @@ class Plugins:
                 self._note_disabled(name, self._records[name].source, self._records[name].version)
         self._records = kept
         self._contributions.clear()
+
+    def has(self, name: str) -> bool:
+        """Whether this plugin was loaded, or has failed to load."""
+        return name in self._records
 
     def disabled_features(self) -> list[str]:
         """The names of the built-in features that are turned off."""

@@ -83,25 +83,35 @@ def installed_copies(directories: Sequence[Path]) -> tuple[str, ...]:
     return tuple(sorted(names - modules))
 
 
-def in_directories(directories: Sequence[Path]) -> Iterator[FoundPlugin]:
+def in_directories(directories: Sequence[Path], field: str = "plugin-dir") -> list[FoundPlugin]:
     """Every module and package in the directories, except `_*`, `.*` and pytest's conftest.
 
-    A `.py` file in place of a directory is one plugin.
+    A `.py` file in place of a directory is one plugin. A plugin that is named twice counts once.
+    Raises `ConfigError` for the flag or key `field` if a directory cannot be read.
     """
+    found: dict[tuple[str, Path], FoundPlugin] = {}
     for directory in directories:
-        if directory.suffix == ".py" and directory.is_file():
-            path = directory.absolute().parent if directory.stem == "__init__" else directory
-            yield _in_file(directory, path)
+        try:
+            for file, path in _modules_in(directory, field):
+                found.setdefault((path.stem, file.resolve()), _in_file(file, path))
+        except OSError as error:
+            reason = f"cannot read {error.filename}: {error.strerror}"
+            raise ConfigError(reason, field=field) from None
+    return list(found.values())
+
+
+def _modules_in(directory: Path, field: str) -> Iterator[tuple[Path, Path]]:
+    if directory.suffix == ".py" and directory.is_file():
+        yield directory, directory.absolute().parent if directory.stem == "__init__" else directory
+        return
+    if not directory.is_dir():
+        raise ConfigError(f"{directory} is not a directory or a .py file", field=field)
+    for path in sorted(directory.iterdir()):
+        if path.name.startswith(("_", ".")) or path.name == "conftest.py":
             continue
-        if not directory.is_dir():
-            reason = f"{directory} is not a directory or a .py file"
-            raise ConfigError(reason, field="plugin-dir")
-        for path in sorted(directory.iterdir()):
-            if path.name.startswith(("_", ".")) or path.name == "conftest.py":
-                continue
-            file = path / "__init__.py" if path.is_dir() else path
-            if file.suffix == ".py" and file.is_file():
-                yield _in_file(file, path)
+        file = path / "__init__.py" if path.is_dir() else path
+        if file.suffix == ".py" and file.is_file():
+            yield file, path
 
 
 def _in_file(file: Path, path: Path) -> FoundPlugin:

@@ -1,6 +1,7 @@
 """The `plugins` section of the configuration: which plugins are used, their order and settings.
 
 "plugins": {
+    "dirs": ["/etc/registry.d/plugins"],   where to find plugins besides the installed ones
     "enable": ["eureka", "notify"],        only these, if any are named
     "disable": ["yaml"],                   all but these
     "require": ["backup"],                 the agent needs these
@@ -19,15 +20,19 @@ import msgspec
 from msgspec import inspect
 
 from registry.errors import ConfigError
-from registry.plugins.discovery import OUR_PACKAGES
+from registry.plugins.discovery import OUR_PACKAGES, in_directories
 from registry.runtime import start_state
 
 SETTINGS_KEY = "plugins.settings"
+_DIRS_KEY = "plugins.dirs"
 
 
 class PluginSelection(msgspec.Struct, frozen=True, kw_only=True):
     """The `plugins` section as written in the configuration."""
 
+    #: Directories or `.py` files with plugins, which are loaded at the start, after those of
+    #: `-plugin-dir`.
+    dirs: tuple[str, ...] = ()
     #: Only these plugins are used. Default: all.
     enable: tuple[str, ...] = ()
     #: These plugins and built-in features, such as "dns", are not used.
@@ -38,6 +43,14 @@ class PluginSelection(msgspec.Struct, frozen=True, kw_only=True):
     order: tuple[str, ...] = ()
     #: The settings of each plugin, under its name.
     settings: Mapping[str, Any] = msgspec.field(default_factory=dict)
+
+    def directories(self) -> list[Path]:
+        """Return `dirs` as seen from the start directory. Raises `ConfigError` for a wrong one."""
+        if "" in self.dirs:  # as a `Path`, it would be the current directory
+            raise ConfigError("a path must not be empty", field=_DIRS_KEY)
+        paths = [Path(start_state.absolute(each)) for each in self.dirs]
+        in_directories(paths, _DIRS_KEY)
+        return paths
 
     def wants(self, name: str) -> bool:
         if name in self.disable:

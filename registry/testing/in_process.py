@@ -25,7 +25,7 @@ from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup, prepare
 from registry.config.flags import parse_agent_flags
-from registry.config.loading import preview_plugin_settings
+from registry.config.loading import plugin_selection, preview_plugin_settings
 from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
@@ -90,7 +90,7 @@ async def agent_in_process(
         }
         (config_dir / "00-test.json").write_text(json.dumps(settings))
         flags = parse_agent_flags([*arguments, f"-config-dir={config_dir}"])
-        replaced = PluginSelection(disable=tuple(plugins or ()))
+        replaced = PluginSelection(dirs=plugin_selection(flags).dirs, disable=tuple(plugins or ()))
         directories = [Path(path) for path in flags.plugin_dirs]
         builtins.register_state()
         loaded_plugins = Plugins.load(directories, replaced, builtins=builtins.load())

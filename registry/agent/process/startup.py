@@ -17,14 +17,17 @@ from registry.agent.process.host import host_errors
 from registry.agent.storage_engine import validate_storage_engine
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
+from registry.config.formats import FORMATS
 from registry.config.loading import (
     LoadedConfig,
+    file_formats,
     load_flags,
     plugin_selection,
     preview_plugin_settings,
 )
 from registry.errors import ConfigError
 from registry.plugins import Plugins
+from registry.plugins.discovery import in_directories
 from registry.plugins.log_engines import log_opener
 
 #: Begins the line with the result of a trial start. Other versions read it, so it must not change.
@@ -56,10 +59,18 @@ def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> Ag
 
 def load_plugins(flags: AgentFlags, builtins: Mapping[str, object]) -> Plugins:
     """Load the plugins that the flags and the configuration files select."""
-    plugins = Plugins.load(
-        [Path(path) for path in flags.plugin_dirs], plugin_selection(flags), builtins=builtins
-    )
+    directories = [Path(path) for path in flags.plugin_dirs]
+    first = plugin_selection(flags)
+    plugins = Plugins.load(directories, first, builtins=builtins)
     preview_plugin_settings(flags, plugins)
+    # A file that only a plugin can read, such as YAML, may name further directories.
+    formats = file_formats(plugins)
+    whole = first if formats == FORMATS else plugin_selection(flags, formats)
+    if whole.dirs != first.dirs:
+        directories += first.directories()
+        known = len(in_directories(directories))
+        plugins.load_found(in_directories([*directories, *whole.directories()])[known:], whole)
+        preview_plugin_settings(flags, plugins)
     return plugins
 
 

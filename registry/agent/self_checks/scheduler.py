@@ -28,6 +28,7 @@ from registry.calls.self_checks import (
     OwnFindings,
     OwnFindingsCall,
 )
+from registry.config.loading import file_formats
 from registry.errors import RegistryError
 from registry.hooks import SelfCheck
 from registry.runtime.single_flight import SingleFlight
@@ -88,7 +89,8 @@ class SelfChecks:
             level = self._server.machine.cluster_level
             plugins = agent.plugins.running_names()
             arguments = agent.process.arguments
-            work = partial(run_trial, agent.node_name, arguments, held, level, plugins)
+            formats = file_formats(agent.plugins)
+            work = partial(run_trial, agent.node_name, arguments, held, level, plugins, formats)
             return encode(await self._flights.queued("trial", work))
         names = self._server.members.server_names()
         for peer in self._server.driver.configuration.servers:

@@ -13,7 +13,7 @@ import asyncio
 import json
 import logging
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -27,6 +27,8 @@ from registry.agent.process.listening import PortUse
 from registry.agent.process.startup import BROKEN_PLUGIN, TRIAL_REPORT
 from registry.calls.base import decode
 from registry.config.flags import parse_agent_flags
+from registry.config.formats import FORMATS, Load
+from registry.config.loading import plugin_selection
 from registry.errors import ConfigError, NoPath, PermissionDenied, RegistryError
 from registry.plugins.discovery import GROUP, in_directories
 from registry.runtime.own_directory import next_start
@@ -92,11 +94,13 @@ async def run_trial(
     held: Sequence[PortUse] = (),
     data_level: int = 1,
     plugins: Collection[str] = (),
+    formats: Mapping[str, Load] = FORMATS,
 ) -> Trial:
     """Try the arguments of `registry agent` in the build that starts next, for at most `TRIAL_S`.
 
     `held` has the ports of the running server, which its stop will free. `data_level` is the
     feature level of its data, and `plugins` has the names of the plugins that it runs.
+    `formats` are the formats of files that it can read.
     """
     request = json.dumps([arguments, msgspec.to_builtins(held)]).encode()
     output = OutputTail(_OUTPUT_BYTES_MAX)
@@ -110,7 +114,7 @@ async def run_trial(
             status = await run_process(command, output, stdin=request)
             if status or TRIAL_REPORT not in output.text():
                 return _failed(name, status, output.text(), data_level)
-            missing = await _missing_plugins(python, arguments, plugins)
+            missing = await _missing_plugins(python, arguments, plugins, formats)
     except TimeoutError:
         return _undecided(name, f"a trial start did not end within {TRIAL_S:g} s")
     except CannotStart as error:
@@ -130,19 +134,23 @@ def _command(python: str, code: str) -> list[str]:
 
 
 async def _missing_plugins(
-    python: str, arguments: Sequence[str], running: Collection[str]
+    python: str, arguments: Sequence[str], running: Collection[str], formats: Mapping[str, Load]
 ) -> list[str]:
-    """Return those of the `running` plugins that are neither installed nor in a `-plugin-dir`."""
-    missing = set(running) - await asyncio.to_thread(_plugins_in_directories, arguments)
+    """Return those of the `running` plugins that are neither installed nor in a directory."""
+    missing = set(running) - await asyncio.to_thread(_plugins_in_directories, arguments, formats)
     output = OutputTail(_OUTPUT_BYTES_MAX)
     if missing:
         await run_process(_command(python, _LIST_PLUGINS), output)
     return sorted(missing - set(output.text().splitlines()))
 
 
-def _plugins_in_directories(arguments: Sequence[str]) -> set[str]:
-    directories = [Path(each) for each in parse_agent_flags(arguments).plugin_dirs]
-    with suppress(ConfigError, OSError):  # a directory was removed after the trial
+def _plugins_in_directories(arguments: Sequence[str], formats: Mapping[str, Load]) -> set[str]:
+    flags = parse_agent_flags(arguments)
+    with suppress(ConfigError):  # a directory was removed after the trial
+        directories = [
+            *map(Path, flags.plugin_dirs),
+            *plugin_selection(flags, formats).directories(),
+        ]
         return {each.name for each in in_directories(directories)}
     return set()
 
