@@ -22,7 +22,14 @@ from registry.config.definition_schema import Schema, definition_schema
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, Content, Unreadable, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
-from registry.config.loading import Examination, LoadedConfig, examine_flags, file_formats, located
+from registry.config.loading import (
+    PACKAGES,
+    Examination,
+    LoadedConfig,
+    examine_flags,
+    file_formats,
+    located,
+)
 from registry.config.protections import lost_protections, protections_error
 from registry.config.validation_report import Finding, Verdict, of_warning
 from registry.errors import ConfigError, StorageError, escape_bytes
@@ -86,7 +93,13 @@ def validate_paths(
             raise
         return Validation(list(map(_failure, error.errors)), ErrorCollector(list(error.errors)))
     loaded, sources, errors, _ = examination
-    settings = [*loaded.key_findings, *_keys(sources)]
+    key_findings = loaded.key_findings
+    if not any(map(os.path.isdir, flags.paths)):  # the installation is no fault of a single file
+        key_findings = tuple(
+            each._replace(verdict=Verdict.WARNING) if each.subject == PACKAGES else each
+            for each in key_findings
+        )
+    settings = [*key_findings, *_keys(sources)]
     if any(isinstance(error, Unreadable) for error in errors.found):
         settings = []  # that file may change the effect of any setting, so none was examined
     findings = [*map(_failure, errors.found), *settings, *loaded.definition_findings, *imported]
@@ -95,7 +108,7 @@ def validate_paths(
     # An agent starts in spite of these, so that an upgrade does not stop it.
     errors.found += (
         located(sources, ConfigError(each.reason, field=each.subject))
-        for each in loaded.key_findings
+        for each in key_findings
         if each.verdict is Verdict.FAILS
     )
     return Validation(

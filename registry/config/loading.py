@@ -73,6 +73,8 @@ from registry.values.definitions import CheckDefinition, ServiceDefinition, Watc
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"
+#: The subject of a finding about an unmet requirement.
+PACKAGES = "installed packages"
 
 
 class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -200,6 +202,7 @@ def examine_sources(
     if plugins:
         warnings += plugins.selection_warnings(config.plugins.disable)
         warnings += (f"{each}: install the same version" for each in plugins.version_warnings())
+        warnings += (Finding(Verdict.FAILS, PACKAGES, it) for it in plugins.unmet_requirements())
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )

@@ -32,7 +32,7 @@ from registry.plugin_api import Rule
 from registry.plugins import isolation
 from registry.plugins.applications import IsolatedRoute
 from registry.plugins.calls import IsolatedCallHandler
-from registry.plugins.discovery import FoundPlugin, in_directories, installed
+from registry.plugins.discovery import OUR_PACKAGES, FoundPlugin, in_directories, installed
 from registry.plugins.features import FeatureHook, implementations_in
 from registry.plugins.fields import functions_error
 from registry.plugins.front_ends import IsolatedFrontEnd
@@ -98,7 +98,8 @@ class Plugins:
         self._settings: dict[str, msgspec.Struct] | None = None
         #: `plugins.settings` as written, for `get_settings` while the configuration is being read.
         self._previewed: Mapping[str, Any] = {}
-        self._ours: set[str] = set()
+        #: The distribution of each installed plugin, by the plugin's name.
+        self._packages: dict[str, str] = {}
         self._slow: set[Bulkhead] = set()
 
     @classmethod
@@ -125,7 +126,7 @@ class Plugins:
             else:
                 plugins._note_disabled(name, BUILTIN, "")
         found = [*installed(), *in_directories([*plugin_dirs, *wanted.directories()])]
-        plugins._ours = {each.name for each in found if each.is_ours}
+        plugins._packages = {each.name: each.package for each in found if each.package}
         names = [*(builtins.keys() - {BUILTIN}), *(each.name for each in found)]
         for key in ("enable", "require", "order"):
             for name in getattr(wanted, key):
@@ -216,8 +217,15 @@ class Plugins:
         return [
             f"the plugin {name} has version {record.version}, but the agent has {__version__}"
             for name, record in self._records.items()
-            if name in self._ours and record.version not in ("", __version__)
+            if self._packages.get(name) in OUR_PACKAGES and record.version not in ("", __version__)
         ]
+
+    def unmet_requirements(self) -> list[str]:
+        """Return a sentence for each unmet requirement of the agent and its enabled plugins."""
+        from registry.plugins import requirements  # imported here: most commands do not need it
+
+        enabled = (package for name, package in self._packages.items() if self.has(name))
+        return requirements.unmet_requirements(frozenset(enabled))
 
     def load_errors(self) -> dict[str, ConfigError]:
         """Return an error for each enabled plugin that could not be loaded, by its name.

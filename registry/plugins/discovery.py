@@ -55,7 +55,7 @@ class FoundPlugin(msgspec.Struct, frozen=True):
     source: str
     version: str
     load: Callable[[], object]
-    is_ours: bool = False  # whether its distribution is in `OUR_PACKAGES`
+    package: str = ""  # the name of its distribution, if it is installed
 
 
 def installed() -> list[FoundPlugin]:
@@ -67,7 +67,7 @@ def installed() -> list[FoundPlugin]:
             source=INSTALLED,
             version=point.dist.version if point.dist else "",
             load=point.load,
-            is_ours=point.dist is not None and point.dist.name in OUR_PACKAGES,
+            package=point.dist.name if point.dist else "",
         )
         for point in sorted(entry_points(group=GROUP), key=lambda point: point.name)
         if point.name not in ignored

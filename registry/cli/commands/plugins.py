@@ -152,12 +152,15 @@ def check(call: Invocation) -> int:
     """Loads the installed plugins and the given directories or .py files, as an agent would.
     Shows them with all their contributions; with paths, only theirs and any with errors.
     Opens their storage engines in a temporary directory. Exits with status 1 if one of them
-    has errors.
+    has errors, or if a package that they or the agent need is missing or has a wrong version.
     """
     from registry.app.plugins import load_all  # imported here: it loads the agent
     from registry.app.routes import try_routes
 
     plugins = load_all(call.arguments)
+    unmet = plugins.unmet_requirements()
+    for each in unmet:
+        warn(each)
     try_out(plugins, command_name_error)
     try_routes(plugins)
     loaded = decode(plugins.report(), list[PluginObject])
@@ -172,7 +175,7 @@ def check(call: Invocation) -> int:
             if number:
                 print()
             _describe(plugin)
-    return 1 if any(plugin["Errors"] for plugin in loaded) else 0
+    return 1 if unmet or any(plugin["Errors"] for plugin in loaded) else 0
 
 
 def cli_commands() -> dict[str, CliCommand]:

@@ -783,6 +783,9 @@ class FakePlugins:
     def version_warnings(self) -> list[str]:
         return []
 
+    def unmet_requirements(self) -> list[str]:
+        return []
+
     def selection_warnings(self, selection: Any) -> list[Any]:
         return []
 
