@@ -43,6 +43,7 @@ GLIBC = (2, 28)
 
 FILES = Path(__file__).with_name("archive_files")
 _LIBRARY = f"lib/python{PYTHON}"
+_CONSTRAINTS = REPOSITORY / "constraints.txt"
 _INSTALLERS = ("micromamba", "mamba", "conda")
 
 #: Packages that come with conda-forge's Python. The host has authorities, time zones and libgcc.
@@ -105,16 +106,37 @@ def _install_packages(root: Path, requirements: Sequence[str]) -> None:
     (root / _LIBRARY / "_manylinux.py").write_text(
         f"def manylinux_compatible(major, minor, arch):\n    return (major, minor) <= {GLIBC}\n"
     )
-    pip = (root / "bin/python", "-P", "-m", "pip")
-    install = (*pip, "install", "--no-compile", "--constraint", REPOSITORY / "constraints.txt")
+    install = (*_pip(root), "install", "--no-compile", "--constraint", _CONSTRAINTS)
     with TemporaryDirectory() as directory:
         wheels = build_wheels(Path(directory))
         agent = wheels.pop(REPOSITORY)
         del wheels[REPOSITORY / "plugins/registry-agent-client"]
         _run(*install, "--only-binary=:all:", f"{agent}[grpc]", *wheels.values())
+    add_packages(root, requirements)
+
+
+def add_packages(root: Path, requirements: Sequence[str]) -> None:
+    """Install further packages. Exits if they need other versions of the installed packages.
+
+    `constraints.txt` also pins the tools of our tests, which must not constrain a plugin.
+    """
+    installed = distributions(path=list(map(str, root.glob("lib/python*/site-packages"))))
+    held = {_name_in(package.name) for package in installed}
+    pins = [line for line in _CONSTRAINTS.read_text().splitlines() if _name_in(line) in held]
     if requirements:
-        _run(*install, *requirements)
-    _run(*pip, "check")
+        with TemporaryDirectory() as directory:
+            (file := Path(directory, "constraints.txt")).write_text("\n".join(pins))
+            _run(*_pip(root), "install", "--no-compile", "--constraint", file, *requirements)
+    _run(*_pip(root), "check")
+
+
+def _name_in(pin: str) -> str:
+    """Return the normalized name (PEP 503) of a package, or of a pin such as `PyYAML==6.0`."""
+    return re.sub(r"[-_.]+", "-", pin.partition("==")[0]).lower()
+
+
+def _pip(root: Path) -> tuple[str | Path, ...]:
+    return root / "bin/python", "-P", "-m", "pip"
 
 
 def _keep_used_conda_packages(root: Path) -> list[str]:
