@@ -60,7 +60,7 @@ from registry.plugins.judges import isolate_judge
 from registry.plugins.leader_tasks import isolate_leader_task
 from registry.plugins.login_isolation import isolate_login_type
 from registry.plugins.record import PluginRecord, logger
-from registry.plugins.results import WrongResult, checked, returning
+from registry.plugins.results import WrongResult, checked, converting, returning
 from registry.plugins.secret_isolation import isolate_key_service
 from registry.plugins.self_checks import isolate_self_check
 from registry.plugins.server_protocols import isolate_server_protocol
@@ -327,6 +327,17 @@ class IsolatedValidator(KvValidator, frozen=True, kw_only=True):
     bulkhead: Bulkhead
 
 
+#: The names of Python's and numpy's types for True and False.
+_BOOLEANS = ("bool", "bool_")
+
+
+def _is_empty(result: Any) -> bool:
+    try:
+        return len(result) == 0
+    except TypeError:  # also from an array without dimensions, although it has `__len__`
+        return False
+
+
 def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -> IsolatedValidator:
     """Wrap a validator. The wrapped `validate` is async, and applies `on_failure`.
 
@@ -353,11 +364,20 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
             validator.name,
         )
 
+    def accepts(result: Any) -> bool:
+        if result is None or _is_empty(result):
+            return True
+        if result and type(result).__name__ not in _BOOLEANS:
+            warn_once(type(result).__name__)
+        return bool(result)
+
+    judge = converting(accepts, validator.validate)
+
     async def validate(writes: Sequence[KvWrite]) -> None:
         try:
-            result = await record.invoker.call_isolated(
+            is_accepted = await record.invoker.call_isolated(
                 hook,
-                validator.validate,
+                judge,
                 writes,
                 name=validator.name,
                 limit_s=VALIDATE_LIMIT_S,
@@ -373,10 +393,8 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
             if validator.on_failure == "refuse":
                 raise refusal(error) from error
             return
-        if result is False:
+        if not is_accepted:
             raise WriteRefused(f"plugin {record.name} has refused the write {where}")
-        if result is not None and result is not True:
-            warn_once(type(result).__name__)
 
     return IsolatedValidator(
         **asdict(replace(validator, validate=validate)),

@@ -23,20 +23,27 @@ def is_async(function: Any) -> bool:
 
 
 def returning(kind: Any, function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a plain or async function, so that its result is `checked` within the call.
+    """Wrap a plain or async function, so that its result is `checked` within the call."""
+    return converting(lambda result: checked(result, kind), function)
+
+
+def converting(
+    convert: Callable[[object], object], function: Callable[..., Any]
+) -> Callable[..., Any]:
+    """Wrap a plain or async function, so that its result is converted within the call.
 
     That belongs in the plugin's thread, because reading a generator or a mapping may run its code.
     """
 
     async def awaited(result: Awaitable[object]) -> object:
-        return checked(await result, kind)
+        return convert(await result)
 
     async def call_async(*arguments: object) -> object:
         return await awaited(function(*arguments))
 
     def call(*arguments: object) -> object:
         result = function(*arguments)
-        return awaited(result) if inspect.iscoroutine(result) else checked(result, kind)
+        return awaited(result) if inspect.iscoroutine(result) else convert(result)
 
     return call_async if is_async(function) else call
 

@@ -344,25 +344,45 @@ async def registry_start(context):
         await agent.until("operator/findings", lambda found: "xe9mpty" in str(found))
 
 
+class Array:
+    """Behaves like an array of numpy. Without a `length`, it has no dimensions."""
+
+    def __init__(self, length: int | None) -> None:
+        self.length = length
+
+    def __len__(self) -> int:
+        return self.length  # None raises TypeError
+
+    def __bool__(self) -> bool:
+        if self.length not in (None, 1):
+            raise ValueError("the truth value is ambiguous")
+        return False
+
+
 @pytest.mark.parametrize("on_failure", ["allow", "refuse"])
-async def test_only_false_makes_a_validator_refuse(
+async def test_a_false_result_makes_a_validator_refuse(
     on_failure: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
+    accepted = [None, True, [], {}, "", Array(0), 1, 2]
+    refused = [False, 0, 0.0, Array(None), Array(1)]
+    results = [*accepted, *refused, Array(2)]
+
     class Echo:
         @hooks.hookimpl
         def registry_kv_validators(self) -> list[hooks.KvValidator]:
             return [hooks.KvValidator(name="echo", validate=self.validate, on_failure=on_failure)]
 
         def validate(self, writes: Any) -> object:
-            return msgspec.json.decode(writes[0].value or b"null")
+            return results[int(writes[0].value)]
 
     async with guarded_agent({"mine": Echo()}) as agent:
         caplog.set_level(logging.WARNING, "registry")
-        refused = await agent.send("PUT kv/a", body=False)
-        assert (refused.status_code, await agent.status("GET kv/a")) == (400, 404)
-        assert 'validator "echo"' in refused.text
-        for result in None, True, 0, 1:
-            await agent.ok("PUT kv/a", body=result)
+        answers = [await agent.send(f"PUT kv/{at}", body=at) for at in range(len(results))]
+        assert await agent.status(f"GET kv/{len(accepted)}") == 404
+    failed = 200 if on_failure == "allow" else 403
+    expected = [200] * len(accepted) + [400] * len(refused) + [failed]
+    assert [each.status_code for each in answers] == expected
+    assert 'validator "echo"' in answers[len(accepted)].text
     assert caplog.text.count("a validator returned") == 1
 
 
