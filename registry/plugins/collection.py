@@ -791,7 +791,17 @@ def _record_hook_errors(
         if callable(function) and function not in (*functions, getattr(hooks, name)):
             record.failed_to_load(name, "not marked with @hookimpl, so never called")
     if not (marked or of_features or record.load_errors):
-        record.failed_to_load("load", "implements no hook; a helper module needs a leading _")
+        record.failed_to_load("load", f"implements no hook; {_advice_without_hooks(plugin)}")
+
+
+def _advice_without_hooks(plugin: object) -> str:
+    for name in dir(plugin):
+        value = inspect.getattr_static(plugin, name, None)
+        # Not `isinstance`, which would evaluate a lazy object.
+        kind = cast("type", value) if issubclass(type(value), type) else type(value)
+        if any(hook in vars(base) for base in kind.__mro__ for hook in HOOK_NAMES):
+            return f"move the hooks out of the class {kind.__name__}, and make them plain functions"
+    return "a helper module needs a leading _"
 
 
 def _last_line(error: Exception) -> str:

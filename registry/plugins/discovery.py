@@ -145,11 +145,22 @@ def _import(file: Path, path: Path) -> ModuleType:
         spec.loader.exec_module(module)
     except BaseException as error:
         del sys.modules[name]
-        if isinstance(error, ModuleNotFoundError) and error.name and error.name != path.stem:
-            beside = (file.parent / f"{error.name}{end}" for end in (".py", "/__init__.py"))
-            if any(map(os.path.isfile, beside)):
-                error.msg += (
-                    f"; for the module beside the plugin, write: from . import {error.name}"
-                )
+        if isinstance(error, ModuleNotFoundError) and error.name:
+            error.msg += _import_hint(error.name, file, path)
         raise
     return module
+
+
+def _import_hint(missing: str, file: Path, path: Path) -> str:
+    """Say how to import a module of a plugin directory, which is not on the import path."""
+    folder = file.absolute().parent
+    if missing != path.stem:
+        for dots, place in ((".", folder), ("..", path.parent)):
+            if any(os.path.isfile(place / f"{missing}{end}") for end in (".py", "/__init__.py")):
+                return f"; for the module beside the plugin, write: from {dots} import {missing}"
+    if missing == folder.name and os.path.isfile(folder / "__init__.py"):
+        return (
+            "; a package in a plugin directory cannot import itself by name, "
+            "so install it, or write: from . import MODULE"
+        )
+    return ""

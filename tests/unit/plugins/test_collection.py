@@ -545,6 +545,36 @@ def test_a_module_loads_or_fails_alone(tmp_path: Path, code: str, error: str) ->
     assert error in str(plugins.load_errors().get("a"))
 
 
+HOOKS_IN_A_CLASS = """
+from registry.hooks import hookimpl
+
+class Mine:
+    @hookimpl
+    def registry_check_types(self):
+        return []
+"""
+
+
+@pytest.mark.parametrize(
+    ("file", "code", "hint"),
+    [
+        ("team.py", HOOKS_IN_A_CLASS, "out of the class Mine"),
+        ("team.py", f"{HOOKS_IN_A_CLASS}\nMine = Mine()", "out of the class Mine"),
+        ("team/__init__.py", "from team.util import PORT", "cannot import itself by name"),
+        ("team/__init__.py", "import _common", "write: from .. import _common"),
+        ("team.py", "import team", "No module named 'team')"),
+    ],
+    ids=["a class", "an instance", "its own name", "a helper", "a library with its name"],
+)
+def test_a_mistake_in_a_directory_gets_its_own_hint(
+    tmp_path: Path, file: str, code: str, hint: str
+) -> None:
+    (tmp_path / "team").mkdir()
+    (tmp_path / "_common.py").touch()
+    (tmp_path / file).write_text(code)
+    assert hint in str(Plugins.load([tmp_path], builtins={}).load_errors()["team"])
+
+
 def test_a_class_is_refused_if_its_hooks_need_an_instance() -> None:
     class Methods:
         @hookimpl
