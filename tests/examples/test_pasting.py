@@ -40,6 +40,8 @@ def commands(text: str) -> Iterator[str]:
     """Yield the commands in blocks, without here-documents, and some commands in sentences."""
     for block in BLOCK.finditer(text):
         content = textwrap.dedent(block["text"])
+        if content.startswith("#!"):  # a script, which is saved and not pasted
+            continue
         if block["language"] in {"sh", "bash", "shell"}:
             yield content
         elif block["language"] == "console":
