@@ -37,14 +37,16 @@ def main() -> int:
         from registry.runtime.network_defaults import keep_all_sockets_alive
 
         keep_all_sockets_alive()
+        from registry.runtime.plugin_logs import guard_library_logs
         from registry.runtime.process_guards import guard_loop_policy, guard_process
 
         guard_process()
+        guard_library_logs()
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130
     if is_agent:
-        from registry.agent.process.own_loggers import separate_loggers
+        from registry.agent.process.own_loggers import release_early_records, separate_loggers
         from registry.agent.process.signals import reset_signals_in_forks
         from registry.runtime import start_state
 
@@ -55,7 +57,11 @@ def main() -> int:
     if is_agent or "".join(sys.argv[1:2]) in _INSPECTING:
         from registry.agent.process.ending import run_and_end
 
-        return run_and_end(run)
+        try:
+            return run_and_end(run)
+        finally:
+            if is_agent:  # a plugin's warning may explain why the start has failed
+                release_early_records()
     return run()
 
 

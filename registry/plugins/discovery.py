@@ -9,13 +9,14 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from importlib.machinery import ModuleSpec
-from importlib.metadata import entry_points
+from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from types import ModuleType
 
 import msgspec
 
 from registry.errors import ConfigError, escape_bytes
+from registry.runtime.plugin_logs import DIRECTORY_PACKAGE, note_installed
 
 GROUP = "registry"
 
@@ -62,16 +63,19 @@ def installed() -> list[FoundPlugin]:
     """The plugins of installed distributions, by name, except the ignored ones."""
     ignored = {name.strip() for name in os.environ.get(IGNORE_VARIABLE, "").split(",")}
     return [
-        FoundPlugin(
-            name=point.name,
-            source=INSTALLED,
-            version=point.dist.version if point.dist else "",
-            load=point.load,
-            package=point.dist.name if point.dist else "",
-        )
+        _at_entry_point(point)
         for point in sorted(entry_points(group=GROUP), key=lambda point: point.name)
         if point.name not in ignored
     ]
+
+
+def _at_entry_point(point: EntryPoint) -> FoundPlugin:
+    package, version = (point.dist.name, point.dist.version) if point.dist else ("", "")
+    module = point.value.partition(":")[0].strip()
+    note_installed(point.name, module, is_ours=package in OUR_PACKAGES)
+    return FoundPlugin(
+        name=point.name, source=INSTALLED, version=version, load=point.load, package=package
+    )
 
 
 def installed_copies(directories: Sequence[Path]) -> tuple[str, ...]:
@@ -125,7 +129,7 @@ def _package_of(directory: Path) -> ModuleType:
 
     Its name is unique, so that a plugin can have the same name as an installed module.
     """
-    name = f"registry_plugin_{zlib.crc32(bytes(directory)):08x}"
+    name = f"{DIRECTORY_PACKAGE}{zlib.crc32(bytes(directory)):08x}"
     spec = ModuleSpec(name, None, is_package=True)
     spec.submodule_search_locations = [str(directory)]
     return sys.modules.setdefault(name, importlib.util.module_from_spec(spec))

@@ -23,6 +23,7 @@ from registry.plugins.metrics import BufferedMetrics
 from registry.plugins.record import BUILTIN, PluginRecord
 from registry.plugins.service_sources import ServiceLists, SourceTasks
 from registry.plugins.supervisor import PluginSupervisor
+from registry.runtime import plugin_logs
 from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.runtime.tasks import run_on
 from registry.values.reporting.recorder import Recorder
@@ -96,7 +97,7 @@ class _Context:
         self.http = facts.http
         self.tasks = PluginSupervisor(record)
         self.metrics = BufferedMetrics(record.name, facts.recorder)
-        self.logger = logging.getLogger(f"registry.plugin.{record.name}")
+        self.logger = logging.getLogger(f"{plugin_logs.PARENT}.{record.name}")
         self._plugins = plugins
         self._facts = facts
         self._agent_loop = asyncio.get_running_loop()

@@ -26,12 +26,12 @@ from typing import TextIO
 
 from registry.agent.process import crash_report
 from registry.agent.process.log_files import LogFile, is_device
-from registry.agent.process.own_loggers import ROOT, keep_open, root_logger
+from registry.agent.process.own_loggers import ROOT, keep_open, release_early_records, root_logger
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, escape_bytes
 from registry.redaction import redact_urls
-from registry.runtime import start_state
+from registry.runtime import plugin_logs, start_state
 from registry.runtime.journal import with_priority
 from registry.values.sizes.limits import MESSAGE, escaped_json, printable, shortened
 
@@ -309,7 +309,10 @@ class LiveLog(logging.Handler):
         if len(self._lines) >= TAP_LINES_MAX:
             self._lines.popleft()
             self.dropped += 1
-        self._lines.append(self.format(_bare(record) if self.hides_arguments else record))
+        try:
+            self._lines.append(self.format(_bare(record) if self.hides_arguments else record))
+        except Exception:  # a plugin's arguments do not fit its message
+            self.handleError(record)
         with contextlib.suppress(RuntimeError):  # the event loop is closed, so no reader is left
             self._loop.call_soon_threadsafe(self._arrived.set)
 
@@ -327,6 +330,8 @@ class LiveLog(logging.Handler):
 
 def _bare(record: logging.LogRecord) -> logging.LogRecord:
     text = re.sub(r"%[-\d.]*[a-z]", "<hidden>", str(record.msg))
+    if record.name.startswith(f"{plugin_logs.PARENT}.") and not record.args:
+        text = "<hidden>"  # a plugin may have put its values into the text, as with an f-string
     return logging.makeLogRecord({**vars(record), "msg": text, "args": (), "exc_info": None})
 
 
@@ -357,6 +362,7 @@ def configure(config: AgentConfig, tap: LogTap, *, reports_crashes: bool = False
     root.propagate = False
     tap.level = level
     set_level(level, tap)
+    release_early_records()
 
 
 def set_level(level: int, tap: LogTap) -> None:

@@ -2,22 +2,42 @@
 
 `logging.config.dictConfig`, which Django calls, and `fileConfig`, which Alembic calls, disable all
 loggers that they find. `logging.disable` silences them too. All three work on one
-`logging.Manager`, so the loggers `registry.*` get a manager of their own.
+`logging.Manager`, so the loggers `registry.*` get a manager of their own. A logger with the
+name of a plugin's module, as in `getLogger(__name__)`, is one of them.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
+from collections import deque
 from typing import Any
 
+from registry.runtime import plugin_logs
+
 ROOT = "registry"
+
+_EARLY_RECORDS_MAX = 1000
 
 _LEVEL_NAMES = {level: logging.getLevelName(level) for level in range(10, 60, 10)}
 
 
 class _OwnLogger(logging.Logger):
-    # Monitoring libraries replace this method of `Logger`, and would upload our records.
-    callHandlers = logging.Logger.callHandlers
+    def callHandlers(self, record: logging.LogRecord) -> None:
+        """Like the method of `Logger`, which monitoring libraries replace to upload records.
+
+        The agent's log takes the place of a plugin's handler for the console, or each line would be
+        printed twice.
+        """
+        handlers: list[logging.Handler | None] = []
+        logger: logging.Logger | None = self
+        while logger:
+            kept = [each for each in logger.handlers if not _is_console(each)]
+            handlers += kept
+            logger = logger.parent if logger.propagate or kept != logger.handlers else None
+        for handler in handlers or [logging.lastResort]:
+            if handler and record.levelno >= handler.level:
+                handler.handle(record)
 
     def makeRecord(self, *arguments: Any) -> logging.LogRecord:
         """Return a record that `setLogRecordFactory` and `addLevelName` have not changed."""
@@ -25,6 +45,34 @@ class _OwnLogger(logging.Logger):
         record.levelname = _LEVEL_NAMES.get(record.levelno, record.levelname)
         vars(record).update(arguments[8] or {})  # `extra`
         return record
+
+
+def _is_console(handler: logging.Handler) -> bool:
+    """The agent's own handler does not count, because it writes to a duplicate of the stream."""
+    streams = (sys.stdout, sys.stderr)
+    return isinstance(handler, logging.StreamHandler) and handler.stream in streams
+
+
+class _EarlyRecords(logging.Handler):
+    """Keeps what plugins log when they are imported, which is before the log is configured."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.records = deque[logging.LogRecord](maxlen=_EARLY_RECORDS_MAX)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.records.append(record)
+
+
+def release_early_records() -> None:
+    """Pass the plugins' early records to the agent's log, and stop keeping records."""
+    parent = logging.getLogger(plugin_logs.PARENT)
+    for early in [each for each in parent.handlers if isinstance(each, _EarlyRecords)]:
+        parent.propagate = True
+        parent.removeHandler(early)
+        parent.setLevel(logging.NOTSET)
+        for record in early.records:
+            parent.handle(record)
 
 
 def root_logger() -> logging.Logger:
@@ -49,9 +97,14 @@ def separate_loggers() -> None:
     get_shared = shared.getLogger
 
     def get_logger(name: str) -> logging.Logger:
+        name = (isinstance(name, str) and plugin_logs.logger_of(name)) or name
         return own.getLogger(name) if str(name).startswith(f"{ROOT}.") else get_shared(name)
 
     shared.getLogger = get_logger  # type: ignore[method-assign]
+    plugins = own.getLogger(plugin_logs.PARENT)
+    plugins.setLevel(logging.DEBUG)
+    plugins.addHandler(_EarlyRecords())
+    plugins.propagate = False
 
 
 def keep_open(handler: logging.Handler) -> None:

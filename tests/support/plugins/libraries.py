@@ -7,6 +7,7 @@ plugins keep their files in the agent's working directory.
 
 from __future__ import annotations
 
+import gzip
 import os
 import socket
 import subprocess
@@ -27,6 +28,12 @@ DIRECTORY = Path(__file__).parents[2] / "plugins/testdata/libraries"
 PLUGINS = sorted(path.stem for path in DIRECTORY.glob("with_*.py"))
 #: The plugins that an agent refuses, because their libraries patch Python.
 REFUSED = ("with_gevent", "with_nest_asyncio")
+#: The plugins with tracers, each with the environment variable that has the URL of its service.
+TRACERS = {
+    "with_ddtrace": "DD_TRACE_AGENT_URL",
+    "with_elastic_apm": "ELASTIC_APM_SERVER_URL",
+    "with_opentelemetry": "OTEL_EXPORTER_OTLP_ENDPOINT",
+}
 
 
 def target_of(plugin: str, directory: Path) -> AbstractContextManager[str]:
@@ -66,8 +73,31 @@ class _Accepting(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def _http(port: int, target: str) -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", port), _Accepting) as server:
+def stand_in() -> Iterator[tuple[str, bytearray]]:
+    """Accept all uploads. The block gets the address, and the paths and bodies that arrive."""
+    received = bytearray()
+
+    class Recording(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            is_compressed = self.headers.get("Content-Encoding") == "gzip"
+            received.extend(self.path.encode() + (gzip.decompress(body) if is_compressed else body))
+            self.send_response_only(200)
+            self.end_headers()
+            self.wfile.write(b"{}")
+
+        do_GET = do_PUT = do_POST
+
+    (port,) = free_ports(1)
+    with _http(port, f"127.0.0.1:{port}", Recording) as address:
+        yield address, received
+
+
+@contextmanager
+def _http(
+    port: int, target: str, handler: type[BaseHTTPRequestHandler] = _Accepting
+) -> Iterator[str]:
+    with ThreadingHTTPServer(("127.0.0.1", port), handler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             yield target

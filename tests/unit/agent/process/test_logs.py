@@ -141,6 +141,17 @@ def test_configure_writes_to_the_configured_outputs(
     assert json.loads((tmp_path / "logs" / "consul.log").read_text()) == shown
 
 
+async def test_a_view_without_arguments_hides_a_plugins_formatted_text() -> None:
+    logger = logging.getLogger("registry.plugin.mine")
+    with logs.LogTap().watch(logging.INFO) as view:
+        view.hides_arguments = True
+        logger.info("read the key a-secret")
+        logger.info("read the key %s", "a-secret")
+        lines = view.lines()
+        assert (await anext(lines)).endswith("agent.plugin.mine: <hidden>\n")
+        assert (await anext(lines)).endswith("agent.plugin.mine: read the key <hidden>\n")
+
+
 def test_a_closed_pipe_is_ignored(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
