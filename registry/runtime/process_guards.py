@@ -16,7 +16,7 @@ from functools import cache, partial, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
-from typing import Any
+from typing import Any, cast
 
 
 def guard_process() -> None:
@@ -28,7 +28,7 @@ def guard_process() -> None:
     # Private directories keep readers out, but the mask decides who may write to a Unix socket.
     _guard(os, "umask", lambda mask: set_mask((mask & 0o077) | (start_mask & 0o022)))
     _guard(sys, "setrecursionlimit", _keep_recursion_limit)
-    sys.meta_path.insert(0, _PatcherFinder())
+    sys.meta_path[:0] = _PatcherFinder(), _UnloadedFinder()
 
 
 def guard_loop_policy() -> None:
@@ -122,6 +122,36 @@ _PATCHERS: dict[str, Callable[[ModuleType], None]] = {
     "nest_asyncio": partial(_refuse_patches, prefix="apply"),
     "sentry_sdk": _limit_sentry,
 }
+
+
+class _UnloadedFinder:
+    """Gives back a module of the standard library that a plugin has removed from `sys.modules`.
+
+    Tracers remove modules to get fresh copies. But with two copies of `concurrent.futures`, asyncio
+    rejects the futures of our threads.
+    """
+
+    def __init__(self) -> None:
+        import_module("concurrent.futures")
+        self._modules = {
+            name: module
+            for name, module in sys.modules.items()
+            if name.partition(".")[0] in sys.stdlib_module_names
+        }
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if name in sys.modules or name not in self._modules:
+            return None
+        return ModuleSpec(name, cast("Any", self), loader_state=self._modules[name].__spec__)
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return self._modules[spec.name]
+
+    def exec_module(self, module: ModuleType) -> None:
+        assert module.__spec__, "the import has replaced it with the result of `find_spec`"
+        module.__spec__ = module.__spec__.loader_state
 
 
 class _PatcherLoader(SourceFileLoader):

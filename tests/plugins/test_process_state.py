@@ -49,6 +49,8 @@ CHANGES = {
     "os.dup2(os.open(os.devnull, os.O_WRONLY), 1)",
     "logging": "logging.config.dictConfig({'version': 1}); logging.disable(); "
     "logging.getLogger('registry').handlers.clear(); logging.addLevelName(20, 'green')",
+    "unloaded modules": "[sys.modules.pop(it) for it in [*sys.modules] if 'concurrent.' in it]; "
+    "import concurrent.futures",
     "warnings": "warnings.simplefilter('error')",
     "alarm": "signal.setitimer(signal.ITIMER_REAL, 0.001); time.sleep(0.01)",
     "socket timeout": "socket.setdefaulttimeout(0.001)",
