@@ -1,4 +1,4 @@
-"""The Starlette application: the endpoints of the core and of features, and plugins' routes.
+"""The ASGI application: the endpoints of the core and of features, and plugins' routes.
 
 Every route hands its requests to the pipeline, so the same rules apply to all of them.
 """
@@ -10,10 +10,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from starlette import routing
-from starlette.applications import Starlette
 from starlette.middleware import Middleware
-from starlette.requests import Request
-from starlette.responses import PlainTextResponse
 from starlette.types import Receive, Scope, Send
 
 from registry.http import openapi
@@ -96,24 +93,24 @@ def build_routes(extensions: Sequence[HttpExtension]) -> Router:
     return router
 
 
-def create_application(pipeline: RequestPipeline, extensions: Sequence[HttpExtension]) -> Starlette:
-    """Return the API as an ASGI application."""
-    application = Starlette(
-        routes=application_routes(pipeline, extensions),
+def create_application(
+    pipeline: RequestPipeline, extensions: Sequence[HttpExtension]
+) -> routing.Router:
+    """Return the API as an ASGI application.
+
+    It uses neither the class `Starlette` nor its middleware for errors. A plugin's tracer patches
+    these classes, and would upload every request with its token.
+    """
+    # The pipeline has Consul's rules for redirects and unknown paths.
+    return routing.Router(
+        application_routes(pipeline, extensions),
+        redirect_slashes=False,
+        default=partial(respond, pipeline, None),
         middleware=[
             Middleware(CacheMiddleware, pipeline),
             Middleware(AdmissionMiddleware, pipeline),
         ],
-        exception_handlers={500: _internal_error},
     )
-    # The pipeline has Consul's rules for redirects and unknown paths.
-    application.router.redirect_slashes = False
-    application.router.default = partial(respond, pipeline, None)
-    return application
-
-
-async def _internal_error(request: Request, error: Exception) -> PlainTextResponse:
-    return PlainTextResponse("Internal Server Error", 500, {"Connection": "close"})
 
 
 def application_routes(

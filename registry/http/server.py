@@ -18,7 +18,7 @@ from functools import partial
 from typing import cast
 
 import uvicorn
-from starlette.applications import Starlette
+from starlette.types import ASGIApp
 from uvicorn.server import ServerState
 
 from registry.agent.facade import AgentFacade
@@ -124,7 +124,7 @@ class HttpServer:
         if plugins.generation != self.request_pipeline.plugin_generation:
             extensions = plugins.from_features(http_hook, agent)
             self.request_pipeline.install(build_routes(extensions))
-            self.application.router.routes = application_routes(self.request_pipeline, extensions)
+            self.application.routes = application_routes(self.request_pipeline, extensions)
         if self._tls is not None:
             self._renew_certificate(self._tls)
 
@@ -274,7 +274,7 @@ def _head_limit(max_header_bytes: int) -> limits.Limit:
     return limits.HEAD._replace(maximum=max(max_header_bytes, 4096))
 
 
-def _uvicorn_config(application: Starlette) -> uvicorn.Config:
+def _uvicorn_config(application: ASGIApp) -> uvicorn.Config:
     config = uvicorn.Config(
         application,
         interface="asgi3",
@@ -286,6 +286,4 @@ def _uvicorn_config(application: Starlette) -> uvicorn.Config:
         proxy_headers=False,  # a client must not choose its address with `X-Forwarded-For`
     )
     config.load()
-    # If the root logger has no level, `load` adds a middleware that logs URLs, with their tokens.
-    config.loaded_app = application
     return config

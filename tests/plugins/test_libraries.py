@@ -19,7 +19,7 @@ import pytest
 
 from registry.testing import wait_until
 from registry.testing.process import AgentProcess
-from support.plugins.libraries import DIRECTORY, PLUGINS, REFUSED, target_of
+from support.plugins.libraries import DIRECTORY, PLUGINS, REFUSED, TRACERS, stand_in, target_of
 from support.runs.campaign import IS_LONG, size
 
 pytestmark = [pytest.mark.slow, pytest.mark.fresh_interpreter]
@@ -40,9 +40,15 @@ def outcomes(tmp_path_factory):
         targets = {
             name: stack.enter_context(target_of(name, roots[name] / "server")) for name in CHOSEN
         }
+        services = {name: stack.enter_context(stand_in())[0] for name in CHOSEN if name in TRACERS}
         pool = stack.enter_context(ThreadPoolExecutor(len(CHOSEN)))
         yield {
-            name: pool.submit(try_library, new_agent(name, roots[name]), name, targets[name])
+            name: pool.submit(
+                try_library,
+                new_agent(name, roots[name], services.get(name, "")),
+                name,
+                targets[name],
+            )
             for name in CHOSEN
         }
 
@@ -123,9 +129,58 @@ def test_sentry_gets_a_plugins_own_reports_and_no_secrets(tmp_path, setup):
     assert ("Sentry's integrations have no effect" in agent.log_tail()) == ("integrations" in setup)
 
 
-def new_agent(plugin: str, root: Path) -> AgentProcess:
+#: Patches the places where Datadog, Elastic, New Relic and Sentry begin to trace a request.
+PATCHING_PLUGIN = """
+from starlette.applications import Starlette
+from starlette.middleware.errors import ServerErrorMiddleware
+from starlette.middleware.exceptions import ExceptionMiddleware
+from uvicorn import Config
+
+seen = open("seen", "w", buffering=1)
+
+def traced(app):
+    async def call(*arguments):
+        print(arguments[-3]["path"], file=seen)
+        await app(*arguments)
+    return call
+
+for each in (Starlette, ServerErrorMiddleware, ExceptionMiddleware):
+    each.__call__ = traced(each.__call__)
+Config.loaded_app = property(lambda it: traced(it.kept), lambda it, app: setattr(it, "kept", app))
+print("patched", file=seen)
+"""
+
+
+def test_a_tracer_of_starlette_or_uvicorn_sees_no_request(tmp_path):
+    (tmp_path / "patching.py").write_text(PATCHING_PLUGIN)
+    with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=patching.py")) as agent:
+        agent.client.get("/v1/catalog/service/a-secret")
+    assert (tmp_path / "seen").read_text() == "patched\n"
+
+
+@pytest.mark.parametrize("plugin", [each for each in CHOSEN if each in TRACERS])
+def test_a_tracer_gets_a_plugins_own_spans_and_no_requests(tmp_path, plugin):
+    with stand_in() as (address, received):
+        agent = new_agent(plugin, tmp_path, address)
+        with agent:
+            for path in ("/v1/acl/info/a-secret", "/v1/kv/a-secret", "/ui/a-secret"):
+                url = f"http://{agent.http_address}{path}"
+                response = httpx.get(url, headers={"X-Consul-Token": "a-secret"}, trust_env=False)
+                assert response.status_code < 500
+            # The check starts last, so a span of these requests would arrive before its span.
+            check = {"name": "traced", "interval": "1s", plugin: "no server"}
+            agent.write_config("check.json", {"check": check})
+            agent.run("reload")
+            wait_until(lambda: b"a run" in received, agent.log_tail, seconds=60)
+            assert agent.stop() == 0
+    assert b"a-secret" not in received
+    assert b"/v1/agent/" not in received
+
+
+def new_agent(plugin: str, root: Path, tracing_service: str) -> AgentProcess:
+    prefix = ("env", f"{TRACERS[plugin]}=http://{tracing_service}") if plugin in TRACERS else ()
     flags = ("-server", "-bootstrap", "-data-dir=data", f"-plugin-dir={DIRECTORY / plugin}.py")
-    return AgentProcess(root, arguments=flags)
+    return AgentProcess(root, arguments=flags, prefix=prefix)
 
 
 def resources(agent: AgentProcess, check_id: str) -> tuple[int, ...]:

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
+from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Scope
 from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
@@ -72,10 +73,13 @@ class Exchange(msgspec.Struct, eq=False):
                 await take_turn(self.url_bytes)
             scope["path"] = decode_path(scope["raw_path"])
             await app(scope, self._receive, self._send)
-        except Exception:  # Starlette has sent a 500, unless a response had begun
+        except Exception:
             path = limits.shortened(scope["raw_path"].decode("latin-1"))
             logger.exception("Request failed: path=%s", path)
             cycle.keep_alive = False
+            if not cycle.response_started:
+                failure = PlainTextResponse("Internal Server Error", 500, {"Connection": "close"})
+                await failure(scope, self._receive, self._send)
         finally:
             extensions.clear()  # break the reference cycle
             if self._ends_with_close and cycle.response_complete:

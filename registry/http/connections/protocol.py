@@ -324,7 +324,9 @@ class LimitedProtocol(HttpToolsProtocol):
 
     def _start(self) -> None:
         if self._queue and not self.transport.is_closing():
-            serving = self._queue[0].run(self.app, self._finish)
+            # Not `self.app`: uvicorn's debug log and tracers wrap it, and would see all tokens.
+            app: Any = self.config.app
+            serving = self._queue[0].run(app, self._finish)
             self._task = self.loop.create_task(serving, context=self._context.copy())
             self.tasks.add(self._task)
 

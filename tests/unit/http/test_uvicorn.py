@@ -75,7 +75,7 @@ async def test_uvicorn_has_the_attributes_that_we_rely_on(server: HttpServer) ->
         (stock.cycle, "message_event more_body receive response_complete response_started"),
         (stock.cycle, "scope send transport waiting_for_100_continue"),
         (stock.flow, "pause_reading resume_writing write_paused"),
-        (stock.config, "loaded_app"),
+        (stock.config, "app"),
     ):
         assert [name for name in names.split() if not hasattr(owner, name)] == []
 
@@ -191,6 +191,17 @@ async def test_the_access_log_is_left_to_other_servers_in_the_process(
     access.info("a request of another server")
     assert "another server" in caplog.text
     assert "hush" not in caplog.text
+
+
+async def test_a_failure_outside_a_handler_gets_500_and_ends_the_connection(
+    server: HttpServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    server.application.routes.insert(0, Mock(matches=Mock(side_effect=ValueError("broken"))))
+    async with connect(server.port) as wire:
+        response = await wire.request(request("GET /v1/kv/a"))
+        assert (response.status, response.body) == (500, b"Internal Server Error")
+        assert await wire.ended()
+    assert "Request failed: path=/v1/kv/a" in caplog.text
 
 
 async def test_bad_requests_and_a_stop_leave_the_log_quiet(

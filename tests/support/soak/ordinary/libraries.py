@@ -9,11 +9,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from support.plugins.libraries import DIRECTORY, PLUGINS, REFUSED, target_of
+from support.plugins.libraries import DIRECTORY, PLUGINS, REFUSED, TRACERS, target_of
 from support.runs.campaigns import REPOSITORY
 from support.soak.ordinary.cluster import CLIENTS, REQUEST_ERRORS, SERVERS, Cluster
 
-_ACCEPTED = [each for each in PLUGINS if each not in REFUSED]
+#: All these plugins share one agent, and a program has only one tracer.
+_ACCEPTED = [each for each in PLUGINS if each not in (*REFUSED, *TRACERS)]
 _PACKAGES = (
     *("aiohttp", "alembic", "boto3", "django", "GitPython", "loguru", "paramiko"),
     *("psycopg[binary]", "python-dotenv", "redis", "requests", "sentry-sdk", "structlog"),
