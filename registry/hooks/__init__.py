@@ -9,7 +9,7 @@ The docstring of each hook says when it is called, where it runs, whether it may
 return, and the effect of an exception. In all cases the log, the metrics and `/v1/agent/plugins`
 name a plugin that raises, and the agent continues. Replicated state never depends on a plugin.
 
-Plugin code runs outside the agent's main thread, so that a slow plugin cannot stall the agent.
+Plugin code runs outside the agent's main thread.
 Async functions run on an event loop that belongs to the plugin. Other functions run in the plugin's
 worker threads, and may block. Each call has a time limit. Only the storage engine and the log
 engine in use run in the main thread.
