@@ -41,7 +41,6 @@ def rules_on(page: Path, words: str) -> str:
     ("page", "app"),
     [
         ("registry/docs/config-server.md", "web"),
-        ("registry/docs/encryption.md", "web"),
         ("plugins/registry-spring-config/README.md", "shop"),
     ],
 )

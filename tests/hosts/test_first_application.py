@@ -99,7 +99,8 @@ def test_nginx_gets_the_healthy_instances(hosts: Installation, tokens: dict[str,
     web.follow(recipe("first-watch-unit"))
     web.follow(recipe("first-watch").replacing("PROXY_TOKEN", tokens["proxy"]))
     assert "Permission denied" not in web.journal()
-    web.run("systemctl stop shop")
+    web.run("systemctl stop shop; systemctl restart shop-upstream")
+    assert "Failed" not in web.journal("shop") + web.journal("shop-upstream")
     web.wait_for(UPSTREAM, "down")
     assert not web.attempt("getent hosts shop.service.consul").stdout
     web.run("nginx -t; systemctl start shop")

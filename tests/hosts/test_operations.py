@@ -66,7 +66,7 @@ def test_a_secret_survives_the_rotation_of_all_keys(hosts: Installation) -> None
     desk.follow(recipe("set-secret"))
     hosts.admin("mkdir -p config/web; echo pool: 1 >config/web/default.yaml")
     hosts.admin("registry release apply -m=first config")
-    token = hosts.token_for("web", recipe("read-secrets").text)
+    token = hosts.token_for("web", recipe("application-policy").text)
     read = f"curl -fsS -H 'X-Consul-Token: {token}' 127.0.0.1:8500/v1/appconfig/web?profile=prod"
     web.wait_for(read, "hunter2")
 

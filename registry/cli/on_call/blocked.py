@@ -12,7 +12,7 @@ _NAMED_MAX = 10
 _NO_REPORT = "no report: Consul, or still connecting"
 
 _CAUSES = {
-    "unknown-token": "its token was deleted or has expired: {renew}",
+    "unknown-token": "its token is wrong, deleted or expired: {renew}",
     "denied": "its token lacks a permission, usually {needed}: grant it, or {renew}",
     "old-server": "finish the upgrade of the servers: {error}",
     "rejected": "the servers reject it, so correct its definition: {error}",
