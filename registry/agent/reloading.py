@@ -74,6 +74,11 @@ logger = logging.getLogger("registry.agent")
 
 #: Limits the retries if the reload that should remove an empty file's definitions fails.
 _DELETION_PAUSE_S_MIN = 1.0
+#: The beginnings of the keys that may name a plugin, or something that a plugin adds.
+_KEYS_FOR_PLUGINS = (
+    *("plugins", "storage_engine", "secrets.key_service", "retry_join"),
+    *("service", "check", "watch"),
+)
 
 
 class Reloader:
@@ -320,9 +325,8 @@ class Reloader:
             host_errors(config).raise_any()
             validate_storage_engine(config, self._plugins)
         except ConfigError as error:
-            # Only a new process knows the keys of a new plugin. `ok-to-stop` starts one.
-            is_certain = any(isinstance(it, Unreadable | MissingOnHost) for it in error.errors)
-            if is_certain or not has_new_plugins:
+            # Only a new process knows a new plugin's keys. `ok-to-stop` tries a server's start.
+            if not (has_new_plugins and all(map(_may_need_plugin, error.errors))):
                 raise
 
     def _has_new_plugins(self) -> bool:
@@ -442,6 +446,13 @@ class Reloader:
             self._on_config()
         if watches is not None:
             self._watches.replace(watches)
+
+
+def _may_need_plugin(error: ConfigError) -> bool:
+    """Whether a plugin that is not loaded yet could remove this error."""
+    if isinstance(error, Unreadable | MissingOnHost):
+        return False
+    return (error.field or "").startswith(_KEYS_FOR_PLUGINS)
 
 
 def _runs_alike(new: LoadedConfig, old: LoadedConfig) -> bool:

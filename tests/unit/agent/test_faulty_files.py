@@ -450,6 +450,31 @@ async def test_a_script_check_stops_the_next_start_only_if_no_file_allows_it(
     assert ("stop the agent's next start" in found["Text"]) is not is_set
 
 
+@pytest.mark.parametrize(
+    ("keys", "stops_start"),
+    [
+        ({"log_level": "loud"}, True),
+        ({"log_levl": "info"}, True),
+        ({"plugins": {"settings": {"team": {}}}}, False),
+        ({"acl": {"enabled": True}, "secrets": {"key_service": "team"}}, False),
+        ({"retry_join": ["provider=team"]}, False),
+        ({"log_level": "info", "check": {"name": "a", "interval": "1h", "team": "x"}}, False),
+        ({"log_level": "info", "watches": [{"type": "nodes", "team": "x"}]}, False),
+    ],
+    ids=str,
+)
+async def test_a_new_plugin_excuses_only_the_keys_that_it_may_know(
+    host: Host, tmp_path: Path, keys: dict[str, object], stops_start: bool
+) -> None:
+    (plugins := tmp_path / "plugins").mkdir()
+    async with host.agent("-dev", f"-plugin-dir={plugins}") as agent:
+        (plugins / "team.py").touch()
+        host.write("agent", keys)
+        await agent.send(RELOAD)
+        [found] = await file_findings(agent, 1)
+    assert ("stop the agent's next start" in found["Text"]) is stops_start
+
+
 async def test_status_notes_a_setting_that_waits_for_a_restart(host: Host) -> None:
     async with host.agent("-dev") as agent:
         host.write("agent", {"domain": "s3cret", "log_level": "warn"})
