@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
-from importlib.metadata import Distribution, PackageNotFoundError, distribution, distributions
+from importlib.metadata import Distribution, distributions
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
@@ -47,10 +47,14 @@ def unmet_requirements(packages: frozenset[str]) -> list[str]:
 
 
 def _installed(name: str) -> Distribution | None:
-    try:
-        return distribution(name)
-    except PackageNotFoundError:
-        return None
+    return next(filter(_is_readable, distributions(name=name)), None)
+
+
+def _is_readable(package: Distribution) -> bool:
+    """An upgrade may leave the directory of the old version behind, without its metadata."""
+    with suppress(OSError, ValueError):
+        return bool(package.metadata.get_all("Name"))
+    return False
 
 
 def _requirements(package: Distribution, extras: Iterable[str]) -> Iterator[Requirement]:
@@ -76,7 +80,7 @@ def _conflict(needed: Requirement, found: Distribution) -> str:
     """Name the installed version, and the packages whose requirements explain it."""
     pins = {
         _needs(package, other)
-        for package in distributions()
+        for package in filter(_is_readable, distributions())
         for other in _requirements(package, ["", *package.metadata.get_all("Provides-Extra", ())])
         if canonicalize_name(other.name) == canonicalize_name(needed.name)
         and _allows(other, found)

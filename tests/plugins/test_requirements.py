@@ -82,6 +82,18 @@ def test_extras_and_markers_decide_what_is_needed(site: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize("content", [None, b"Name: J\xf6rg"], ids=["empty", "not UTF-8"])
+def test_a_leftover_without_readable_metadata_is_no_package(
+    site: Path, content: bytes | None
+) -> None:
+    (leftover := site / "uvicorn-0.30.dist-info").mkdir()
+    if content:
+        (leftover / "METADATA").write_bytes(content)
+    assert run(site, "validate conf") == (0, "Configuration is valid!\n")
+    install(site, "team", "1", "msgspec<0.1")
+    assert "team needs msgspec<0.1, but msgspec" in run(site, "validate conf")[1]
+
+
 def test_the_needs_of_a_disabled_plugin_do_not_count(site: Path) -> None:
     install(site, "team", "1", "gone")
     assert run(site, "validate conf")[0] == 1
