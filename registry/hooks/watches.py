@@ -208,8 +208,8 @@ class KvValidator(msgspec.Struct, frozen=True, kw_only=True):
     returns to accept the writes, and raises `WriteRefused` to refuse them all. It may be async,
     or block, for 2 seconds at most.
 
-    Returning a false value, such as `False`, numpy's `False` or 0, also refuses the writes, with
-    400. But `None` and an empty collection, such as a list of errors, accept them. A result that is
+    Returning a false value, such as `False` or numpy's `False`, also refuses the writes, with 400.
+    But `None`, 0 and an empty collection, such as a list of errors, accept them. A result that is
     neither true nor false, such as an array of several values, counts as an exception.
 
     Any other exception refuses that request too, with 403. A timeout refuses it with 503. With

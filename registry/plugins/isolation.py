@@ -12,6 +12,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cache, partial
+from numbers import Number
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
@@ -367,9 +368,12 @@ def isolate_validator(validator: KvValidator, record: PluginRecord, hook: str) -
     def accepts(result: Any) -> bool:
         if result is None or _is_empty(result):
             return True
-        if result and type(result).__name__ not in _BOOLEANS:
+        if type(result).__name__ in _BOOLEANS:
+            return bool(result)
+        # A number is no verdict: `subprocess.check_call` returns 0, and so may `int(value)`.
+        if is_accepted := isinstance(result, Number) or bool(result):
             warn_once(type(result).__name__)
-        return bool(result)
+        return is_accepted
 
     judge = converting(accepts, validator.validate)
 

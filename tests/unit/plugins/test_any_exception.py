@@ -363,8 +363,8 @@ class Array:
 async def test_a_false_result_makes_a_validator_refuse(
     on_failure: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    accepted = [None, True, [], {}, "", Array(0), 1, 2]
-    refused = [False, 0, 0.0, Array(None), Array(1)]
+    accepted = [None, True, [], {}, "", Array(0), 0, 1, 2]
+    refused = [False, Array(None), Array(1)]
     results = [*accepted, *refused, Array(2)]
 
     class Echo:
