@@ -78,7 +78,7 @@ def test_a_server_may_restart_to_get_the_plugin_but_not_without_its_directory(
     with AgentProcess(tmp_path, arguments=("-server", "-bootstrap", "-data-dir=data")) as server:
         settings = {"plugins": {"dirs": ["own"]}}
         server.write_config("team.json", settings)
-        assert "needs restart" in server.run("reload")
+        assert "A restart is pending for: plugins.dirs" in server.run("reload")
         server.write_config("team.json", settings | {"check": CHECK | {"mistake": 1}})
         assert "would fail to restart" in objections()
         server.write_config("team.json", settings | {"check": CHECK})
