@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import uuid
-from collections.abc import Sequence
-from fnmatch import fnmatchcase
+from fnmatch import translate
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
-from registry.config.values import AUDIT_STAGES
+from registry.config.values import AUDIT_STAGES, AuditFilter
 from registry.errors import ConfigError, RegistryError, TokenNotFound, TooLarge
 from registry.features.audit.entries import (
     cleaned,
@@ -34,6 +34,7 @@ from registry.runtime.log_limiter import LogLimiter
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
 START, COMPLETE = AUDIT_STAGES
+_BOTH_STAGES: Final = frozenset(AUDIT_STAGES)
 
 NOT_LOGGED: Final = "The audit log cannot be written, so the request was not executed"
 
@@ -48,6 +49,20 @@ _UNKNOWN: Final = {"accessor_id": "", "error": "unknown token"}
 _UNRESOLVED: Final = {"accessor_id": "", "error": "the token could not be resolved"}
 
 
+class _Filter:
+    """An `AuditFilter` with compiled paths, because each request is compared with it."""
+
+    def __init__(self, given: AuditFilter) -> None:
+        self._methods = None if "*" in given.operations else frozenset(given.operations)
+        # The expressions of `translate` do not backtrack over earlier stars, so a hostile path
+        # costs no more than its length.
+        self._paths = re.compile("|".join(map(translate, given.endpoints)))
+        self.stages = _BOTH_STAGES if "*" in given.stages else frozenset(given.stages)
+
+    def matches(self, method: str, path: str) -> bool:
+        return (self._methods is None or method in self._methods) and bool(self._paths.match(path))
+
+
 class AuditLog:
     """An `Interceptor` that logs every request that no filter excludes, also rejected ones.
 
@@ -59,6 +74,8 @@ class AuditLog:
 
     def __init__(self, agent: AgentFacade) -> None:
         self._agent = agent
+        # A change of `audit` needs a restart.
+        self._filters = [_Filter(each) for each in agent.config.audit.filter.values()]
         self._sinks: tuple[AuditWriter, ...] = ()
         self._refusals = LogLimiter(REFUSALS_MAX, PERIOD_S, report=self._report_omitted)
 
@@ -78,6 +95,9 @@ class AuditLog:
         sinks, self._sinks = self._sinks, ()
         for sink in sinks:
             await sink.close()
+
+    def wants(self, method: str, path: str) -> bool:
+        return bool(self._stages(method, path))
 
     async def intercept(
         self, incoming: IncomingRequest, router: Router, call_next: CallNext
@@ -145,12 +165,12 @@ class AuditLog:
             if not sink.is_enforced:
                 sink.add(event_line("OmittedRefusals", {"count": count}))
 
-    def _stages(self, method: str, path: str) -> Sequence[str]:
+    def _stages(self, method: str, path: str) -> frozenset[str]:
         """Return which of a request's two lines, `START` and `COMPLETE`, no filter excludes."""
-        stages: Sequence[str] = AUDIT_STAGES
-        for each in self._agent.config.audit.filter.values():
-            if _matches(method, each.operations) and _matches(path, each.endpoints):
-                stages = [stage for stage in stages if not _matches(stage, each.stages)]
+        stages = _BOTH_STAGES
+        for each in self._filters:
+            if each.matches(method, path):
+                stages -= each.stages
         return stages
 
     async def _auth(self, token: str) -> dict[str, str]:
@@ -184,10 +204,6 @@ class AuditLog:
         if reason := query.get("reason"):
             request["reason"] = reason
         return request
-
-
-def _matches(text: str, patterns: Sequence[str]) -> bool:
-    return any(fnmatchcase(text, pattern) for pattern in patterns)
 
 
 def _is_refusal(outcome: dict[str, Any]) -> bool:

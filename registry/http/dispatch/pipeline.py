@@ -168,8 +168,12 @@ CallNext = Callable[[IncomingRequest], Awaitable[ApiResponse]]
 
 
 class Interceptor(Protocol):
-    """Runs around the whole pipeline. It sees every request, also one that a rule rejects or that
-    the response cache can answer."""
+    """Runs around the whole pipeline. It sees every request that it `wants`, also one that a rule
+    rejects or that the response cache can answer."""
+
+    def wants(self, method: str, path: str) -> bool:
+        """Whether a request for this decoded path must pass `intercept`. Other requests may too."""
+        ...
 
     async def open(self) -> None:
         """Called before the first request. May raise `ConfigError`."""
@@ -281,7 +285,10 @@ class RequestPipeline:
         # Cache keys never contain `index` or `wait`, so a blocking read finds nothing.
         if (key := cache_key(raw_path, query, token, headers)) not in cache.keys:
             return None
-        if self._interceptors or not self._allowed_hosts.is_known(headers, is_on_loopback):
+        for interceptor in self._interceptors:
+            if interceptor.wants(method, decode_path(raw_path)):
+                return None
+        if not self._allowed_hosts.is_known(headers, is_on_loopback):
             return None
         if not TARGET_HEADERS.isdisjoint(headers) or logger.isEnabledFor(logging.DEBUG):
             return None

@@ -393,6 +393,35 @@ async def test_the_audit_log_sees_each_request(tmp_path: Path) -> None:
     assert (tmp_path / "log").read_text().count("/v1/kv/a") == 2 * 4
 
 
+@pytest.mark.parametrize(("stage", "lines"), [("*", 0), ("OperationStart", 5)])
+async def test_only_a_read_that_the_audit_log_leaves_out_takes_the_shortcut(
+    tmp_path: Path, stage: str, lines: int
+) -> None:
+    filters = {"quiet": {"endpoints": ["/v1/kv/quiet"], "stages": [stage]}}
+    audit = {"enabled": True, "sink": {"main": {"path": str(tmp_path / "log")}}, "filter": filters}
+    async with agent_in_process(config={"audit": audit}) as agent:
+        for method in ("PUT", "GET", "GET", "GET"):
+            await agent.http.request(method, "/v1/kv/quiet", content=b"1")
+        spy = patch.object(
+            RequestPipeline, "respond", autospec=True, side_effect=RequestPipeline.respond
+        )
+        with spy as respond:
+            assert (await agent.http.get("/v1/kv/quiet")).json()[0]["Key"] == "quiet"
+    assert respond.called == bool(lines)
+    assert (tmp_path / "log").read_text().count("/v1/kv/quiet") == lines
+
+
+async def test_a_reload_hides_no_cached_read_from_the_audit_log(tmp_path: Path) -> None:
+    audit = {"enabled": True, "sink": {"main": {"path": str(tmp_path / "log")}}}
+    async with agent_in_process(config={"audit": audit}) as agent:
+        await agent.http.put("/v1/kv/a")
+        agent.write_config("more.json", {"audit": {"filter": {"all": {"endpoints": ["*"]}}}})
+        assert "audit" in (await agent.http.put("/v1/agent/reload")).text  # needs a restart
+        for _ in range(4):
+            await agent.http.get("/v1/kv/a")
+    assert (tmp_path / "log").read_text().count("/v1/kv/a") == 2 * 5
+
+
 async def test_the_debug_log_sees_each_request(single: Server, caplog: Any) -> None:
     async with api_of(single) as (_, wire):
         await warm(wire, get("kv/a"))
