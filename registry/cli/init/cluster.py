@@ -24,6 +24,19 @@ SERVER_SETTINGS, CLIENT_SETTINGS = "server.json", "client.json"
 #: The audit log shares a disk with the data, so it has a limit: about 250 MB.
 _AUDIT_ROTATION = {"rotate_bytes": 25_000_000, "rotate_max_files": 10}
 
+#: Programs repeat these requests all day, so their lines would soon displace those of the writes.
+#: `check/update` stays in the log, because it can also fail a check.
+_AUDIT_FILTERS = {
+    "lookups": {
+        "operations": ["GET"],
+        "endpoints": ["/v1/health/*", "/v1/agent/health/*", "/v1/catalog/*"],
+    },
+    "heartbeats": {
+        "operations": ["PUT"],
+        "endpoints": ["/v1/agent/check/pass/*", "/v1/session/renew/*", "/v1/lease/renew"],
+    },
+}
+
 #: The comment after a key in `admin/secrets.keys` that only older snapshots need.
 RETIRED = "# retired"
 
@@ -179,6 +192,12 @@ def host_files(
     }
 
 
+def audit_settings(data_dir: Path) -> dict[str, Any]:
+    """Return the section `audit` of an agent that keeps its data in `data_dir`."""
+    sink = {"path": str(data_dir / "audit.json"), **_AUDIT_ROTATION}
+    return {"enabled": True, "sink": {"file": sink}, "filter": _AUDIT_FILTERS}
+
+
 def _agent_config(
     cluster: Cluster, host: Host, token: str, config_dir: Path, data_dir: Path
 ) -> dict[str, Any]:
@@ -206,10 +225,7 @@ def _agent_config(
             "enable_token_persistence": True,
             "tokens": {"agent": token, "dns": cluster.dns_token},
         },
-        "audit": {
-            "enabled": True,
-            "sink": {"file": {"path": str(data_dir / "audit.json"), **_AUDIT_ROTATION}},
-        },
+        "audit": audit_settings(data_dir),
     }
     if host.is_local:
         return config | {"pid_file": f"{data_dir}.pid", "performance": {"raft_multiplier": 1}}

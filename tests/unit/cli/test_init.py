@@ -66,6 +66,13 @@ def test_a_copy_that_leaves_out_the_link_is_still_protected(cli: RunCommand, hos
     assert own["audit"]["enabled"]
 
 
+def test_first_and_added_hosts_filter_their_audit_log(cli: RunCommand) -> None:
+    cli("init", *SERVERS, "-client=web")
+    cli("init", "-add", "-server=d=10.0.0.5", "-client=db")
+    for host in "a", "web", "d", "db":
+        assert "/v1/health/*" in config(host)["audit"]["filter"]["lookups"]["endpoints"]
+
+
 def test_nothing_is_replaced(cli: RunCommand) -> None:
     cli("init", *SERVERS)
     before = contents()

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+from collections import Counter
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from registry.cli.init.cluster import audit_settings
 from registry.config.flags import parse_agent_flags
 from registry.config.loading import load_flags
 from registry.errors import ConfigError
 from registry.hooks import Origin
 from registry.testing.change_recorder import ChangeRecorder
 from registry.testing.in_process import agent_in_process
-from support.access.guarded import AS_ROOT, ROOT, guarded_agent
+from support.access.guarded import AS_ROOT, ROOT, Guarded, guarded_agent
 from support.platforms.linux import needs_linux
 
 
@@ -94,6 +97,61 @@ async def test_filters_exclude_lines(tmp_path: Path) -> None:
         assert (await agent.http.get("/v1/agent/self")).json()["DebugConfig"]["Audit"]["Enabled"]
     found = [(each["request"]["operation"], each["stage"]) for each in events(tmp_path / "log", "")]
     assert found == [("PUT", "OperationComplete"), ("GET", "OperationComplete")]
+
+
+ROUTINE = """
+    GET:health/service/web GET:health/service/web?cached GET:health/services?service=web
+    GET:health/connect/web GET:health/checks/web GET:health/node/n GET:health/state/any
+    GET:agent/health/service/name/web GET:agent/health/service/id/web GET:catalog/datacenters
+    GET:catalog/nodes GET:catalog/node/n GET:catalog/node-services/n GET:catalog/services
+    GET:catalog/service/web GET:catalog/connect/web PUT:agent/check/pass/c PUT:lease/renew
+    PUT:session/renew/0badc0de-1111-4222-8333-444444444444
+"""
+
+NOT_ROUTINE = """
+    PUT:catalog/register PUT:catalog/deregister PUT:agent/check/fail/c PUT:agent/check/warn/c
+    PUT:agent/check/update/c PUT:agent/check/deregister/pass/c PUT:session/destroy/renew/s
+    PUT:lease/register PUT:lease/deregister PUT:txn GET:kv/a GET:acl/tokens GET:snapshot
+    GET:kv/v1/health/service/web PUT:kv/v1/agent/check/pass/c GET:kv/a?/v1/health/
+    GET:kv/../health/service/web GET:kv/%2e%2e/catalog/nodes GET:kv/..%2f..%2fv1/health/a
+    PUT:kv/../lease/renew PUT:kv//v1/lease/renew DELETE:kv/../session/renew/s GET:%6bv/a
+    GET:health/../kv/a GET:health%2f..%2fkv/a GET:catalog//../acl/tokens PUT:lease/renew/../register
+"""
+
+
+async def send_raw(agent: Guarded, request: str, token: str = ROOT, header: str = "A: b") -> bytes:
+    """Send `METHOD:PATH`, and return the response. An HTTP client would normalize the path."""
+    method, _, path = request.partition(":")
+    url = agent.http.base_url
+    reader, writer = await asyncio.open_connection(url.host, url.port)
+    with closing(writer):
+        head = f"Host: localhost\r\nConnection: close\r\nX-Consul-Token: {token}\r\n{header}"
+        writer.write(f"{method} /v1/{path} HTTP/1.1\r\n{head}\r\n\r\n".encode())
+        return await reader.read()
+
+
+async def test_the_filters_of_init_leave_out_only_lookups_and_heartbeats(tmp_path: Path) -> None:
+    requests = [*ROUTINE.split(), *NOT_ROUTINE.split()]
+    async with guarded_agent(audit=audit_settings(tmp_path)) as agent:
+        await agent.ok("PUT /v1/kv/a")
+        for request in requests:
+            for token in ROOT, ROOT, ROOT, "wrong":  # the third read can come from the cache
+                await send_raw(agent, request, token, f"User-Agent: {requests.index(request)}")
+    senders = Counter(each["request"]["user_agent"] for each in events(tmp_path / "audit.json", ""))
+    lines = {request: senders[str(number)] for number, request in enumerate(requests)}
+    assert lines == dict.fromkeys(ROUTINE.split(), 0) | dict.fromkeys(NOT_ROUTINE.split(), 2 * 4)
+
+
+async def test_a_path_that_init_leaves_out_reaches_no_other_endpoint(tmp_path: Path) -> None:
+    async with guarded_agent(audit=audit_settings(tmp_path)) as agent:
+        await agent.http.put("/v1/kv/a", content="hunter2", headers=AS_ROOT)
+        for start in "GET:health/service", "GET:catalog/node", "PUT:session/renew":
+            for up in "/../../", "/%2e%2e/%2e%2e/", "%2f..%2f..%2f", "//v1/":
+                assert b"hunter2" not in await send_raw(agent, f"{start}{up}kv/a?raw")
+        override = "X-HTTP-Method-Override: PUT"
+        refusal = await send_raw(agent, "GET:catalog/deregister?_method=PUT", header=override)
+        assert refusal.startswith(b"HTTP/1.1 405")
+        assert (await send_raw(agent, "GET:kv/a?raw")).endswith(b"hunter2")
 
 
 @pytest.mark.parametrize(
