@@ -20,6 +20,7 @@ from typing import Annotated, NoReturn, TypeVar
 import msgspec
 
 from registry.api_objects.keys import TokensInUse
+from registry.characters import fold
 from registry.cli.acl.objects import Fields, read_text
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.cli.json_input import parse_json
@@ -284,6 +285,10 @@ def ensure_token(client: Client, token: Fields, existing: Mapping[str, Fields]) 
 
 def find_policy(client: Client, name: str) -> Fields:
     """Return the policy with this name, or {} if there is none."""
+    # Look at the list first, because the agent logs an error for the read of a missing policy.
+    listed = client.get("/v1/acl/policies", timeout=_ANSWER_S).json()
+    if not any(fold(each["Name"]) == fold(name) for each in listed):
+        return {}
     answer = client.get(f"/v1/acl/policy/name/{name}", accept=(200, 404), timeout=_ANSWER_S)
     return answer.json() if answer.status == 200 else {}
 

@@ -51,6 +51,17 @@ def revoke(admin: Client, secret: str) -> None:
     admin.delete(f"/v1/acl/token/{tokens_by_secret(admin)[secret]['AccessorID']}")
 
 
+def test_creating_tokens_makes_the_server_log_no_error(
+    cli: RunCommand, admin: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    cli("init", "-server=a=10.0.0.1")
+    for policy in admin.get("/v1/acl/policies").json():
+        if policy["Name"].startswith("registry-init"):  # of earlier tests
+            admin.delete(f"/v1/acl/policy/{policy['ID']}")
+    assert cli(*CREATE).status == 0
+    assert [each.getMessage() for each in caplog.records if each.levelname == "ERROR"] == []
+
+
 def test_after_a_restore_only_present_hosts_get_tokens(cli: RunCommand, admin: Client) -> None:
     cli("init", "-server=a=10.0.0.1")
     cli(*CREATE)
