@@ -6,10 +6,12 @@ import base64
 import json
 import random
 import uuid
+from collections.abc import Callable
 from dataclasses import replace
 
 from benchmarks.agents import MASTER, Agent, Bench, Config, Fleet, poll
 from benchmarks.sides import Side
+from registry.cli.init.cluster import audit_settings
 
 #: The tokens of 200 applications. The first one is also the agents' default token.
 TOKENS = [str(uuid.UUID(int=random.Random(n).getrandbits(128), version=4)) for n in range(200)]
@@ -34,21 +36,24 @@ def acl_server(fleet: Fleet) -> Side:
     return _with_tokens(_single(fleet, _acl("server")))
 
 
-def three_servers(fleet: Fleet) -> Side:
-    """Three servers with TLS, encrypted gossip, access control and 200 tokens."""
+def three_servers(fleet: Fleet, more: Callable[[], Config] = dict) -> Side:
+    """Three servers with TLS, encrypted gossip, access control and 200 tokens.
+
+    `more` is called for each agent, and returns further settings.
+    """
     config = {"server": True, "bootstrap_expect": 3, **secure(fleet.bench, "server")}
-    first = fleet.start(config)
+    first = fleet.start(config | more())
     for _ in range(2):
-        fleet.start(config | {"retry_join": [first.ip]})
+        fleet.start(config | {"retry_join": [first.ip]} | more())
     address = first.ready().get("/v1/status/leader")
     leader = next(each for each in fleet.servers if address.startswith(f"{each.ip}:"))
     return _with_tokens(Side(fleet, leader, leader))
 
 
-def cluster(fleet: Fleet) -> Side:
+def cluster(fleet: Fleet, more: Callable[[], Config] = dict) -> Side:
     """Three servers, and a client agent that gets the load."""
-    side = three_servers(fleet)
-    side = replace(side, front=start_client(side).ready())
+    side = three_servers(fleet, more)
+    side = replace(side, front=start_client(side, **more()).ready())
     # A client agent picks its server by chance. Both sides start with a follower, as two in three
     # do. The agent may move later; `cpu_us_by_agent` in the results shows which server worked.
     for _ in range(5):
@@ -57,6 +62,13 @@ def cluster(fleet: Fleet) -> Side:
         side.front.restart()
         side.front.ready()
     return side
+
+
+def init_cluster(fleet: Fleet) -> Side:
+    """A `cluster` whose agents have the audit log of `registry init`. Consul has no audit log."""
+    if not fleet.program.version().startswith("registry"):
+        return cluster(fleet)
+    return cluster(fleet, lambda: {"audit": audit_settings(fleet.bench.new_directory())})
 
 
 def start_client(side: Side, **config: object) -> Agent:

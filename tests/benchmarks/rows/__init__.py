@@ -122,6 +122,13 @@ _LEADER = {
     "leader_health": of_leader(health("passing")),
 }
 
+_INIT = {
+    "init_get": _CLUSTER["client_get"],
+    "init_put": _CLUSTER["client_put"],
+    "init_health": health("passing"),
+    "init_health_cached": _CLUSTER["client_health_cached"],
+}
+
 _CHECKS = {
     "check_http_1000": checks.probes("http", 1000),
     "check_http_1000_1s": checks.probes("http", 1000, (1,), timeout="1s"),
@@ -183,6 +190,7 @@ SCENES = [
     Scene("Keys, on three servers", scenes.three_servers, {"servers_txn_10": kv.transaction(10)}),
     Scene("A client agent and three servers, with TLS and tokens", scenes.cluster, _CLUSTER),
     Scene("The leader's CPU time alone, through a client agent", scenes.cluster, _LEADER),
+    Scene("With the audit log of `init`, through a client agent", scenes.init_cluster, _INIT),
     Scene("Health checks of a client agent", scenes.one_server, _CHECKS),
     Scene("Blocking reads, on one server", scenes.one_server, _WATCHES),
     Scene("Overload, on one server", scenes.one_server, _OVERLOAD),
