@@ -153,7 +153,9 @@ async def test_a_stock_middleware_sees_every_response(single: Server) -> None:
 
     facade = make_facade(backend=single, cache_validator=single.cache_validator)
     async with serving(facade) as api, connect(api.port) as wire:
-        api.application.add_middleware(BaseHTTPMiddleware, dispatch=stamp)
+        api.application.middleware_stack = BaseHTTPMiddleware(
+            api.application.middleware_stack, stamp
+        )
         responses = [await wire.request(put("a", b"2")), await warm(wire, get("kv/a?raw"))]
         with counted_long_paths() as respond:
             responses.append(await wire.request(get("kv/a?raw")))
