@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from support.from_consul.consul import the_consul
 from support.hosts.installation import Installation
 from support.hosts.lab import Host, Lab
+from support.hosts.programs import from_conda
 from tools.docs.blocks import Block, recipe
 from tools.docs.terminal import steps_of
 
@@ -38,7 +38,7 @@ CLIENT = "-http-addr=127.0.0.2:8500"
 @pytest.fixture(scope="module")
 def host(lab: Lab, archive: Path) -> Host:
     """Consul's server on 127.0.0.1, and its client agent on 127.0.0.2."""
-    (program,) = the_consul().command
+    program = from_conda("consul", "1.7.3")
     host = Installation(lab, archive).add_host("consul1", ["jq"])
     lab.desk.run(f"scp {program} root@consul1:/usr/local/bin/consul")
     settings = SERVER | {"bind_addr": "127.0.0.1", "disable_update_check": True}
