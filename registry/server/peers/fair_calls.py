@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from registry.calls.base import WITH_TOKEN, CallTarget, TokenEnvelope, decode
+from registry.calls.base import WITH_TOKEN, TokenEnvelope, decode
 from registry.calls.datacenters import RelayCall
 from registry.calls.state import NEXT, READ, WRITE, ReadCall, WriteCall
 from registry.calls.syncs import SyncReportCall
@@ -48,14 +48,13 @@ class _Tagged(msgspec.Struct, frozen=True):
 class FairTarget:
     """A `CallTarget` whose calls are limited by a budget. Excess calls raise `Overloaded`."""
 
-    target: CallTarget
+    connection: Connection
     budget: CallBudget
 
     async def call(self, method: str, body: bytes) -> bytes:
-        send = partial(self.target.call, method, body)
-        if method == SyncReportCall.method and isinstance(self.target, Connection):
-            send = partial(self.target.call, method, body, is_long_poll=True)
-        return await self.budget.run(len(body), send, *classify(method, body))
+        urgency, kind = classify(method, body)
+        send = partial(self.connection.call, method, body, is_long_poll=urgency is Urgency.BLOCKING)
+        return await self.budget.run(len(body), send, urgency, kind)
 
 
 async def continue_in_turn(request: Command | Query) -> None:
