@@ -184,7 +184,9 @@ def test_a_dead_service_leaves_without_its_token(tmp_path: Path) -> None:
         wait_until(lambda: "fails" in (blocked() or ()), "the report", seconds=60)
         wait_for_passing(server, "stays")
         for words, status in ((["status"], 0), (["why", "web"], 3)):  # the registry itself works
-            assert "its token is wrong, deleted or expired" in command(server, *words, status=status)
+            assert "its token is wrong, deleted or expired" in command(
+                server, *words, status=status
+            )
 
         agent.client.put("/v1/agent/service/deregister/rests")
         for name in ("fails", "stays"):
