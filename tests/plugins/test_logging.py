@@ -140,3 +140,34 @@ def test_a_plugins_warning_is_shown_if_the_start_fails(tmp_path):
     agent = AgentProcess(tmp_path, arguments=flags).start(wait=False)
     assert agent.process.wait(60) == 1
     assert agent.log_path.read_text().count("no licence") == 1
+
+
+#: The handler holds a line of its thread until the agent begins to print the early lines.
+LATE_LINE = """
+import threading
+entered, printing = threading.Event(), threading.Event()
+
+class Slow(logging.Handler):
+    def handle(self, record):
+        if record.msg == "late":
+            entered.set()
+            printing.wait()
+
+class First:
+    def __str__(self):
+        printing.set()
+        thread.join()
+        return "first"
+
+logger.addHandler(Slow())
+thread = threading.Thread(target=logger.info, args=["late"], daemon=True)
+thread.start()
+entered.wait()
+logger.info(First())
+"""
+
+
+def test_the_agent_starts_while_a_plugins_thread_logs(tmp_path):
+    with AgentProcess(tmp_path, arguments=write_plugin(tmp_path, "file", LATE_LINE)) as agent:
+        agent.client.get("/v1/speak")
+    assert "agent.plugin.speaker: imported" in agent.log_path.read_text()

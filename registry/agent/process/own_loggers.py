@@ -71,7 +71,7 @@ def release_early_records() -> None:
         parent.propagate = True
         parent.removeHandler(early)
         parent.setLevel(logging.NOTSET)
-        for record in early.records:
+        for record in early.records.copy():  # a plugin's thread may still add a record
             parent.handle(record)
 
 
