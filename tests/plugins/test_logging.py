@@ -171,3 +171,19 @@ def test_the_agent_starts_while_a_plugins_thread_logs(tmp_path):
     with AgentProcess(tmp_path, arguments=write_plugin(tmp_path, "file", LATE_LINE)) as agent:
         agent.client.get("/v1/speak")
     assert "agent.plugin.speaker: imported" in agent.log_path.read_text()
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "logging.setLoggerClass(type('Loud', (logging.Logger,), {'shout': logging.Logger.error})); "
+        "logging.getLogger(__name__).shout('heard')",
+        "logger.handle(logger.makeRecord(logger.name, 40, 'a.py', 1, 'heard', (), exc_info=None))",
+        "logger.error('heard', extra={'name': 'database'})",
+    ],
+    ids=["own class", "own record", "extra"],
+)
+def test_a_plugin_may_use_the_whole_interface_of_a_logger(tmp_path, setup):
+    with AgentProcess(tmp_path, arguments=write_plugin(tmp_path, "file", setup)) as agent:
+        pass
+    assert "[ERROR] agent.plugin.speaker: heard\n" in agent.log_path.read_text()

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import deque
+from collections.abc import Mapping
 from typing import Any
 
 from registry.runtime import plugin_logs
@@ -39,11 +40,24 @@ class _OwnLogger(logging.Logger):
             if handler and record.levelno >= handler.level:
                 handler.handle(record)
 
-    def makeRecord(self, *arguments: Any) -> logging.LogRecord:
+    def makeRecord(
+        self,
+        name: str,
+        level: int,
+        fn: str,
+        lno: int,
+        msg: object,
+        args: Any,
+        exc_info: Any,
+        func: str | None = None,
+        extra: Mapping[str, object] | None = None,
+        sinfo: str | None = None,
+    ) -> logging.LogRecord:
         """Return a record that `setLogRecordFactory` and `addLevelName` have not changed."""
-        record = logging.LogRecord(*arguments[:8])
+        record = logging.LogRecord(name, level, fn, lno, msg, args, exc_info, func, sinfo)
         record.levelname = _LEVEL_NAMES.get(record.levelno, record.levelname)
-        vars(record).update(arguments[8] or {})  # `extra`
+        for key, value in (extra or {}).items():
+            vars(record).setdefault(key, value)
         return record
 
 
@@ -97,7 +111,8 @@ def separate_loggers() -> None:
     get_shared = shared.getLogger
 
     def get_logger(name: str) -> logging.Logger:
-        name = (isinstance(name, str) and plugin_logs.logger_of(name)) or name
+        if isinstance(name, str) and (of_plugin := plugin_logs.logger_of(name)):
+            return _with_chosen_class(own.getLogger(of_plugin))
         return own.getLogger(name) if str(name).startswith(f"{ROOT}.") else get_shared(name)
 
     shared.getLogger = get_logger  # type: ignore[method-assign]
@@ -105,6 +120,13 @@ def separate_loggers() -> None:
     plugins.setLevel(logging.DEBUG)
     plugins.addHandler(_EarlyRecords())
     plugins.propagate = False
+
+
+def _with_chosen_class(logger: logging.Logger) -> logging.Logger:
+    """Give a plugin's logger the methods of the class that was passed to `setLoggerClass`."""
+    if not isinstance(logger, chosen := logging.getLoggerClass()):
+        logger.__class__ = type(chosen.__name__, (_OwnLogger, chosen), {})
+    return logger
 
 
 def keep_open(handler: logging.Handler) -> None:
