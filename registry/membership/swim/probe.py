@@ -105,7 +105,8 @@ class Prober:
         start_ms = context.now_ms + context.rng.random() * interval_ms
         self._schedules = (
             ProbeSchedule(self._next_in_turn, start_ms, nodes_min=2),
-            ProbeSchedule(self._successor, start_ms + interval_ms / 2, SMALL_POOL_NODES + 1),
+            # At the same moment, because each wake-up of a quiet agent costs more than a probe.
+            ProbeSchedule(self._successor, start_ms, SMALL_POOL_NODES + 1),
         )
         self._challenges: list[Probe] = []
         self._answered_until_ms = 0.0
