@@ -40,8 +40,14 @@ class Declined(Unreachable):
 class HandshakeFailed(Declined):
     """One side did not accept the certificate or the gossip key of the other."""
 
-    #: A server that dies also closes in the handshake, but only once.
-    CLOSED = (
+
+class HandshakeClosed(HandshakeFailed):
+    """The peer closed the connection in the handshake, and did not say why.
+
+    A server with another gossip key does this, but so does a server that stops, dies or starts.
+    """
+
+    REASON = (
         "it closed the connection in the handshake; "
         "if that lasts, compare the TLS settings and gossip keys"
     )
@@ -222,8 +228,8 @@ class Connection(asyncio.Protocol):
             # A reset or a clean close comes from the peer. Any other error is a TCP timeout.
             self.ended_by_peer = error is None or isinstance(error, ConnectionError)
         if self.ended_by_peer and not self.opened.done():
-            self._reason = HandshakeFailed.CLOSED if self.is_encrypted else NoGreeting.REASON
-            self._fail_opening(HandshakeFailed if self.is_encrypted else NoGreeting)
+            self._reason = HandshakeClosed.REASON if self.is_encrypted else NoGreeting.REASON
+            self._fail_opening(HandshakeClosed if self.is_encrypted else NoGreeting)
         if self._stream.phase is StreamPhase.LEAVING:
             self._end(self._reason)  # the peer's Goodbye has said why
         else:

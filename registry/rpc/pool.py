@@ -18,7 +18,15 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import NoLeader, RegistryError, Unreachable
-from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
+from registry.rpc.connection import (
+    Connection,
+    Declined,
+    HandshakeClosed,
+    HandshakeFailed,
+    NoGreeting,
+    dial,
+)
+from registry.rpc.failure_streak import FailureStreak
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
 from registry.runtime.backoff import Backoff
@@ -68,6 +76,8 @@ class _Peer(msgspec.Struct):
     missing_hellos: int = 0
     #: Why the last attempt failed, if it failed in the handshake of TLS or of the gossip key.
     handshake_error: str = ""
+    failed_handshakes: FailureStreak = msgspec.field(default_factory=FailureStreak)
+    is_handshake_logged: bool = False
     #: Failed attempts in a row, and the earliest time of the next attempt on the pool's clock.
     failures: int = 0
     retry_at: float = 0.0
@@ -206,11 +216,18 @@ class Pool:
         names = ", ".join(sorted(other_protocol))
         return NoLeader(f"{names} speaks another protocol (it closes without a greeting)")
 
-    def _report_handshake(self, peer: _Peer, cause: RegistryError) -> None:
-        error = str(cause) if isinstance(cause, HandshakeFailed) else ""
-        if error and not peer.handshake_error:
+    def _report_handshake(self, peer: _Peer, error: RegistryError | None) -> None:
+        """Log failed handshakes once: at once if the cause is known, else when they last."""
+        if not isinstance(error, HandshakeFailed):
+            peer.handshake_error = ""
+            peer.failed_handshakes.end()
+            peer.is_handshake_logged = False
+            return
+        peer.handshake_error = str(error)
+        has_lasted = peer.failed_handshakes.add(self._clock())
+        if not peer.is_handshake_logged and (has_lasted or not isinstance(error, HandshakeClosed)):
+            peer.is_handshake_logged = True
             logger.warning("handshake with a server failed: error=%s", error)
-        peer.handshake_error = error
 
     def _count_missing_hellos(self, peer: _Peer, error: RegistryError) -> None:
         if not isinstance(error, NoGreeting):
@@ -264,7 +281,7 @@ class Pool:
             waiting.set_exception(error)
         else:
             peer.missing_hellos = 0
-            peer.handshake_error = ""
+            self._report_handshake(peer, None)
             self._connections.add(peer.connection)
             self._connected.set()
             waiting.set_result(peer.connection)

@@ -10,9 +10,20 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from registry.errors import RemoteProtocolError
+
 #: The ALPN name (RFC 7301) by which both sides agree that TLS alone encrypts, and the gossip key
 #: only authenticates. An acceptor offers it only if it verifies the caller's certificate.
 BOUND_KEY_PROTOCOL = "registry-bound-key"
+
+
+class AuthorityPending(RemoteProtocolError):
+    """A server that issues certificates cannot verify one yet, which needs no operator.
+
+    The authority is part of the replicated state, so it reaches a follower a moment after the
+    first certificate was issued. If the cluster has lost the authority, the refused caller asks for
+    a new certificate.
+    """
 
 
 class TlsPurpose(enum.Enum):

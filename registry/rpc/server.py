@@ -41,7 +41,7 @@ from registry.rpc.caller import RemoteClient as RemoteClient
 from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.foreign import FindProtocol, ForeignCallers, ForeignSession
-from registry.rpc.security import RpcSecurity, TlsPurpose
+from registry.rpc.security import AuthorityPending, RpcSecurity, TlsPurpose
 from registry.rpc.settings import CALLS_SCALE
 from registry.rpc.settings import RpcServerSettings as RpcServerSettings
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
@@ -464,7 +464,8 @@ class _Session(asyncio.Protocol):
         try:
             data = self._channel.receive(data) if self._channel else data
         except RemoteProtocolError as error:
-            self._server.log_refusal(self.host, f"caller is not authenticated: {error}")
+            if not isinstance(error, AuthorityPending):
+                self._server.log_refusal(self.host, f"caller is not authenticated: {error}")
             self._flush()  # the alert of TLS tells the caller what is wrong
             self.end()
         else:
@@ -539,6 +540,8 @@ class _Session(asyncio.Protocol):
             self.say_goodbye(why)
 
     def say_goodbye(self, reason: str) -> None:
+        if self._stream.peer is None:
+            return  # the caller is still in its handshake, and is refused after its Hello
         self._stream.goodbye(reason)
         self._flush()
 

@@ -12,7 +12,7 @@ import random
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
@@ -23,8 +23,9 @@ from registry.calls.base import validate_receiver, with_token
 from registry.calls.credentials import CertificateCall, IssuedCertificate
 from registry.config.encryption import is_ip_address
 from registry.config.tls import issued_file
-from registry.errors import RegistryError
-from registry.rpc.connection import dial
+from registry.errors import RegistryError, Unavailable
+from registry.rpc.connection import HandshakeFailed, dial
+from registry.rpc.failure_streak import FailureStreak
 from registry.rpc.security import RpcSecurity, TlsPurpose
 from registry.rpc.stream import Hello
 from registry.runtime.backoff import Backoff
@@ -40,6 +41,8 @@ RENEW_AFTER = (0.6, 0.7)
 BACKOFF = Backoff(0.25, 15.0)
 ANSWER_S = 30.0
 
+_ADVICE = "; the servers need auto_encrypt.allow_tls, and the agent token needs node write"
+
 
 @dataclass(eq=False)
 class AutoEncryptClient:
@@ -50,6 +53,7 @@ class AutoEncryptClient:
     security: RpcSecurity
     #: Makes all parts of the agent read the certificate file again.
     on_renewed: Callable[[], None]
+    _failures: FailureStreak = field(default_factory=FailureStreak, init=False)
 
     async def run(self) -> None:
         """Fetch certificates until cancelled."""
@@ -73,19 +77,29 @@ class AutoEncryptClient:
                 issued = await self._ask(server, key)
             await asyncio.to_thread(_store, issued_file(self.agent.config), key, issued)
         except (RegistryError, OSError) as error:
-            why = str(error) or "no answer"
-            logger.warning(
-                "auto_encrypt got no certificate; the servers need auto_encrypt.allow_tls, and the"
-                " agent token needs node write: error=%s",
-                why,
-            )
+            self._report(error)
             self.backend.servers.failed(server)
             return 0
+        self._failures.end()
         self.on_renewed()
         for address in self.backend.servers.servers:
             self.backend.server_is_alive(address)
         logger.info("auto_encrypt got a certificate: lifetime_s=%d", issued.lifetime_s)
         return issued.lifetime_s
+
+    def _report(self, error: RegistryError | OSError) -> None:
+        """Log a failed request. A server that is away is logged only when that lasts."""
+        may_pass = isinstance(error, Unavailable | TimeoutError)
+        is_refused = isinstance(error, HandshakeFailed) or not (
+            may_pass or isinstance(error, OSError)
+        )
+        has_lasted = self._failures.add(time.monotonic())
+        logger.log(
+            logging.WARNING if has_lasted or not may_pass else logging.DEBUG,
+            "auto_encrypt got no certificate%s: error=%s",
+            _ADVICE if is_refused else "",
+            str(error) or "no answer",
+        )
 
     async def _ask(self, server: str, key: str) -> IssuedCertificate:
         config = self.agent.config

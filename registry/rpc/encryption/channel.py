@@ -14,7 +14,7 @@ from registry.rpc.caller import RemoteClient
 from registry.rpc.encryption.key_layer import MARK, KeyLayer
 from registry.rpc.encryption.key_proof import PROOF_MARK, KeyProof
 from registry.rpc.encryption.tls_layer import TlsLayer
-from registry.rpc.security import RpcSecurity, TlsPurpose
+from registry.rpc.security import AuthorityPending, RpcSecurity, TlsPurpose
 from registry.rpc.stream import Hello, Side
 from registry.values.encryption.certificate_names import covers, server_name
 
@@ -157,6 +157,8 @@ class AcceptingChannel(Channel):
             return data
         is_configured = self._purpose is TlsPurpose.CONFIGURED
         if (context := self._context()) is None:
+            if self._purpose is TlsPurpose.ISSUED and self._security.accepting_issued:
+                raise AuthorityPending("this server has no authority for auto_encrypt yet")
             missing = "cert_file" if is_configured else "authority for auto_encrypt"
             raise RemoteProtocolError(f"it uses TLS, and this server has no {missing}")
         self._tls = TlsLayer(context)

@@ -48,6 +48,8 @@ from registry.rpc.stream import (
 from registry.runtime import shares
 from registry.runtime.shares import Urgency
 from registry.values.reporting.recorder import NullRecorder
+from support.access.authorities import ENCRYPT
+from support.access.secure_agents import security_of
 from support.http_api.wire import outcome_of
 from support.timing.waiting import until
 from support.timing.work import calls_per_iteration
@@ -595,6 +597,44 @@ async def test_a_server_of_another_protocol_is_logged_once(
     named = [line for line in caplog.messages if "speaks another protocol" in line]
     assert len(named) == 1
     assert address in named[0]
+
+
+async def test_a_closed_handshake_gets_advice_only_when_it_lasts(
+    handlers: Handlers, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A server with another key closes the connection, like a server that dies."""
+    now_s = 0.0
+    settings = RpcPoolSettings(security=security_of(ENCRYPT), backoff_max_s=0.01)
+    pool = Pool(CLIENT, settings, clock=lambda: now_s)
+    server, address = make_server(handlers)
+
+    async def lines_after_attempt(at_s: float) -> int:
+        nonlocal now_s
+        now_s = at_s
+        with pytest.raises(Unreachable, match="in the handshake"):
+            await pool.connect(address)
+        return caplog.text.count("handshake with a server failed")
+
+    async with running(server, pool):
+        assert [await lines_after_attempt(at_s) for at_s in (0, 1, 9, 11, 12)] == [0, 0, 0, 1, 1]
+    assert "compare the TLS settings and gossip keys" in caplog.text
+
+
+async def test_a_server_that_stops_during_a_handshake_tells_the_caller_why(
+    handlers: Handlers, caplog: pytest.LogCaptureFixture
+) -> None:
+    server, address = make_server(handlers)
+    async with running(server):
+        reader, writer = await asyncio.open_connection(*address.split(":"))
+        caller = Stream(Side.DIALLER, CLIENT)
+        greeting = caller.data_to_send()
+        with closing(writer):
+            writer.write(greeting[:1])
+            await until(lambda: server.connections)
+            server.announce_end("stopping")
+            writer.write(greeting[1:])
+            assert caller.receive(await reader.read()) == [Goodbye("stopping")]
+    assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
 
 
 async def test_a_caller_of_another_protocol_is_logged_once(

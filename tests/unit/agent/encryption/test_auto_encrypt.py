@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -18,7 +19,9 @@ from registry.calls.cluster import FactsCall, PeersCall
 from registry.calls.credentials import CertificateCall
 from registry.config.tls import server_context
 from registry.errors import PermissionDenied, Rejected, Unreachable
+from registry.rpc import failure_streak
 from registry.rpc.security import RpcSecurity, TlsPurpose
+from registry.runtime.backoff import Backoff
 from registry.runtime.certificates import new_key, public_key
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
@@ -177,3 +180,37 @@ async def test_the_authority_is_served_without_a_token(
         for path in paths:
             response = await plain.http.get(path)
             assert (response.status_code, response.text) == (404, "")
+
+
+@pytest.mark.parametrize("issues", [True, False])
+async def test_a_missing_authority_is_a_warning_only_on_a_server_that_issues_no_certificates(
+    authority: FileAuthority, caplog: pytest.LogCaptureFixture, issues: bool
+) -> None:
+    """A follower gets the authority a moment after the leader has issued the first certificate."""
+    async with agent_in_process(config=authority.issue() | (ISSUING if issues else {})) as server:
+        with pytest.raises(Unreachable):
+            await connected(server, dialling_for(TlsPurpose.ISSUED, authority.issue())).__aenter__()
+    assert ("no authority for auto_encrypt" in caplog.text) != issues
+
+
+async def test_only_a_server_that_refuses_a_certificate_leads_to_advice(
+    authority: FileAuthority,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def failures(cause: str) -> list[tuple[str, bool]]:
+        found = (each for each in caplog.records if "got no certificate" in each.message)
+        return [(it.levelname, "allow_tls" in it.message) for it in found if cause in it.message]
+
+    caplog.set_level("DEBUG", "registry.agent")
+    monkeypatch.setattr(failure_streak, "LASTING_S", 0.1)
+    monkeypatch.setattr(auto_encrypt, "BACKOFF", Backoff(0.05, 0.05))
+    keys = {"ca_file": str(authority.file), "auto_encrypt": {"tls": True}}
+    async with AsyncExitStack() as clients:
+        async with agent_in_process(config=authority.issue() | VERIFY) as server:
+            await clients.enter_async_context(member(tmp_path / "web", keys, server))
+            await until(lambda: ("WARNING", True) in failures("in the handshake"))
+            assert failures("in the handshake")[0][0] == "DEBUG"
+        await until(lambda: failures("refused"))
+    assert set(failures("refused")) == {("WARNING", False)}
