@@ -304,8 +304,9 @@ class ClientBackend:
                 continue
             if last_server is not None:
                 last_server[:] = [server]
+            connection = self._pool.open_connection(server)
             try:
-                if (connection := self._pool.open_connection(server)) is None:
+                if connection is None:
                     connection = await hold.spend(self._pool.connect(server))
                 assert connection is not None, "without a limit of its own, it returns or raises"
                 if isinstance(call, KeysCall) and call.key and not connection.has_gossip_key:
@@ -340,7 +341,11 @@ class ClientBackend:
             except (ConnectionLost, TimeoutError) as error:
                 self._count("client.rpc.failed")
                 why = str(error) or "no answer"
-                logger.warning("request to a server failed: server=%s error=%s", server, why)
+                # A server ends connections on purpose when it stops, or when a key is removed.
+                was_announced = connection is not None and bool(connection.goodbye)
+                is_routine = was_announced and call.repeatable and isinstance(error, ConnectionLost)
+                level = logging.DEBUG if is_routine else logging.WARNING
+                logger.log(level, "request to a server failed: server=%s error=%s", server, why)
                 self.server_failed(server)
                 if not call.repeatable:
                     reason = str(error) or f"no answer from {server} in {limit_s:g} s"

@@ -92,6 +92,8 @@ class Connection(asyncio.Protocol):
         self._on_end: list[Callable[[], None]] = []
         #: Whether the peer closed the connection, as happens when its process ends.
         self.ended_by_peer = False
+        #: The reason in the peer's Goodbye, if the peer has announced the end of the connection.
+        self.goodbye = ""
 
     # Called by users
 
@@ -256,7 +258,7 @@ class Connection(asyncio.Protocol):
             if not self.opened.done():
                 self.opened.set_result(None)
         elif isinstance(frame, stream.Goodbye):
-            self._reason = frame.reason
+            self._reason = self.goodbye = frame.reason
             self._fail_opening(Declined)
             self._run_end_callbacks()
             self._end_if_drained()

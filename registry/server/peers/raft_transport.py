@@ -274,6 +274,7 @@ class RpcTransport:
                 continue
             self._addresses.connected(peer, address)
             connection.when_ended(partial(self._addresses.disconnected, peer, address))
+            connection.when_ended(partial(self._report_goodbye, peer, connection))
             if self._reported.pop(peer, None) is not None:
                 name = self._addresses.name_of(peer)
                 logger.info("raft peer is reachable again: peer=%s address=%s", name, address)
@@ -300,6 +301,13 @@ class RpcTransport:
             connection.close()
             raise Declined(address, wrong_server(connection.peer))
         return connection
+
+    def _report_goodbye(self, peer: str, connection: Connection) -> None:
+        """Log an end that the peer has announced, so that its absence is not logged as a fault."""
+        if reason := connection.goodbye:
+            self._reported[peer] = connection.address, reason
+            name = self._addresses.name_of(peer)
+            logger.info("raft peer ends its connection: peer=%s reason=%s", name, reason)
 
     def _report(self, peer: str, error: Unreachable) -> None:
         """Log an unreachable peer once per address and per reason, not at every attempt."""

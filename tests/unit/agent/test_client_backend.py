@@ -193,6 +193,28 @@ async def test_a_blocking_read_survives_its_server(
     assert client.servers.current != used.address
 
 
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_a_repeated_read_is_a_warning_only_if_the_end_was_not_announced(
+    cluster: LocalCluster,
+    client: ClientBackend,
+    caplog: pytest.LogCaptureFixture,
+    is_announced: bool,
+) -> None:
+    await client.write(KvSet(key=b"a", value=b"1"))
+    index = (await client.read(KvGet(key=b"a"), ReadOptions())).index
+    options = ReadOptions(mode="stale", min_index=index, wait_ms=30_000)
+    async with asyncio.TaskGroup() as group:
+        reading = group.create_task(client.read(KvGet(key=b"a"), options))
+        used = server_of(cluster, client)
+        await until(lambda: used.server.reads.blocking)
+        if is_announced:
+            used.network.rpc.announce_end("stopping")
+        used.network.rpc.close_all()
+        await until(lambda: server_of(cluster, client) is not used)
+        reading.cancel()
+    assert ("request to a server failed" in caplog.text) != is_announced
+
+
 async def test_a_blocking_read_keeps_its_deadline_on_another_server(
     cluster: LocalCluster, client: ClientBackend
 ) -> None:
@@ -250,8 +272,12 @@ async def test_writes_continue_after_the_leader_dies(
     assert {key for key, result in written.items() if result is True} <= found
 
 
+@pytest.mark.parametrize("is_announced", [True, False])
 async def test_a_write_whose_answer_was_lost_is_not_repeated(
-    cluster: LocalCluster, client: ClientBackend
+    cluster: LocalCluster,
+    client: ClientBackend,
+    caplog: pytest.LogCaptureFixture,
+    is_announced: bool,
 ) -> None:
     asked = 0
 
@@ -259,6 +285,8 @@ async def test_a_write_whose_answer_was_lost_is_not_repeated(
         nonlocal asked
         asked += 1
         for member in cluster.members:
+            if is_announced:
+                member.network.rpc.announce_end("stopping")
             member.network.rpc.close_all()
         raise AssertionError
 
@@ -267,6 +295,7 @@ async def test_a_write_whose_answer_was_lost_is_not_repeated(
     result = await outcome(client.write(KvSet(key=b"a", value=b"")))
     assert isinstance(result, OutcomeUnknown)
     assert asked == 1
+    assert "request to a server failed" in caplog.text
 
 
 @short_hold

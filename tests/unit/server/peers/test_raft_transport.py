@@ -291,6 +291,24 @@ async def test_an_unreachable_peer_is_logged_once(
     assert line.startswith(f"raft peer is unreachable: peer=b address={b.address} reason=")
 
 
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_a_peer_that_stops_is_a_warning_only_without_an_announcement(
+    ends: tuple[End, End], caplog: pytest.LogCaptureFixture, is_announced: bool
+) -> None:
+    a, b = ends
+    async with running(a):
+        async with running(b):
+            meet(a, b)
+            await until(lambda: _sent(a, b))
+            caplog.clear()
+            a.receiver.lost.clear()
+            if is_announced:
+                b.network.rpc.announce_end("stopping")
+                await until(lambda: len(a.receiver.lost) > 1)
+        await until(lambda: len(a.receiver.lost) > 5)
+    assert ("raft peer is unreachable: peer=b" in caplog.text) != is_announced
+
+
 # Callers with a false identity
 
 
