@@ -536,6 +536,8 @@ class RaftCore:
         rises: a second vote in the same term could elect a second leader (section 2)."""
         if term > self.term:
             self._replica.set_hard_state(term)
+            if self._leader is not None and self._leader.has_asked_successor:
+                reason = "transfer"
         if self._leader is not None:
             self._replica.failed_reads += self._leader.rounds.take_all()
             self._led_at = self._leader.rounds.confirmed_at

@@ -553,6 +553,11 @@ class Leader:
         self._transfer = Transfer(chosen, deadline)
         self._is_lease_suspended = True
 
+    @property
+    def has_asked_successor(self) -> bool:
+        """Whether a transfer is in progress, and its target was asked to campaign."""
+        return self._transfer is not None and self._transfer.was_sent
+
     def _give_up_transfer(self) -> None:
         self._transfer = None
         # If a `TimeoutNow` was sent, it may still start an election at any time. The lease then

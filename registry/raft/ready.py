@@ -73,6 +73,11 @@ class RoleChange(msgspec.Struct, frozen=True):
         """The reason in plain words, for the log."""
         return _EXPLANATIONS.get(self.reason, self.reason)
 
+    @property
+    def is_transfer(self) -> bool:
+        """Whether the leader itself has asked for the change."""
+        return self.reason == "transfer"
+
 
 class Ready(msgspec.Struct, frozen=True, kw_only=True):
     token: int

@@ -101,8 +101,11 @@ class LeaderTasks:
             self._ended = asyncio.Event()
             self._leading.set()
         elif self._leading.is_set():
-            logger.warning(
-                'cluster leadership lost: term=%d reason="%s"', change.term, change.explanation
+            logger.log(
+                logging.INFO if change.is_transfer else logging.WARNING,
+                'cluster leadership lost: term=%d reason="%s"',
+                change.term,
+                change.explanation,
             )
             self._leading.clear()
             self._ended.set()

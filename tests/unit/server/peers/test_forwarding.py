@@ -508,6 +508,22 @@ async def test_a_follower_forwards_a_leadership_transfer(cluster: LocalCluster) 
         await leader.server.ask(TransferCall(server_id="nobody"))
 
 
+async def test_only_an_unplanned_loss_of_leadership_is_a_warning(
+    cluster: LocalCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    def levels() -> list[str]:
+        return [each.levelname for each in caplog.records if "leadership lost" in each.message]
+
+    caplog.set_level("INFO", "registry")
+    await (await cluster.leader()).driver.transfer()
+    await until(levels)
+    assert levels()[0] == "INFO"
+    leader = await cluster.leader()
+    for follower in [each for each in cluster.alive if each is not leader]:
+        await cluster.kill(follower)
+    await until(lambda: levels()[-1] == "WARNING")
+
+
 async def test_a_follower_forwards_the_removal_of_a_server(cluster: LocalCluster) -> None:
     leader = await cluster.leader()
     follower = await cluster.follower()
