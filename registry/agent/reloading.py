@@ -211,9 +211,8 @@ class Reloader:
                 self.loaded = new
                 await self._note_files(new)
                 return report
-            logged = set(self.loaded.warnings if only_if_changed else ())
             for warning in new.warnings:
-                if warning not in logged:
+                if warning not in self.loaded.warnings:
                     logger.warning("%s", warning)
             is_renewal = new.certificates != self.loaded.certificates
             all_parts = has_valid_settings and (is_renewal or not only_if_changed)

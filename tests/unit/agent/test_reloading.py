@@ -54,3 +54,11 @@ async def test_each_reload_reports_a_pending_restart(caplog: pytest.LogCaptureFi
         (agent.config_dir / "dns.json").unlink()
         await agent.http.put("/v1/agent/reload")
         assert (await agent.http.put("/v1/agent/reload")).text == ""
+
+
+async def test_a_reload_logs_only_new_warnings(caplog: pytest.LogCaptureFixture) -> None:
+    async with agent_in_process() as agent:
+        agent.write_config("a.json", {"reconnect_timeout": "1h"})
+        for _ in range(2):
+            (await agent.http.put("/v1/agent/reload")).raise_for_status()
+    assert caplog.text.count("reconnect_timeout is below 8h") == 1
