@@ -53,8 +53,11 @@ class Processes:
             self._running[host] = subprocess.Popen(command, cwd=self._logs, stdout=log, stderr=log)
 
     def stop(self, host: Host, *, kills: bool) -> None:
+        self.end(host, signal.SIGKILL if kills else signal.SIGUSR2)
+
+    def end(self, host: Host, number: signal.Signals) -> None:
         if process := self._running.get(host):
-            process.send_signal(signal.SIGKILL if kills else signal.SIGUSR2)
+            process.send_signal(number)
             process.wait(STOP_S)
 
     def resolve(self, host: Host, service: str) -> list[str] | None:

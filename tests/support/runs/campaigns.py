@@ -219,6 +219,10 @@ CAMPAIGNS = {
         "100 rounds of overlapping real faults, judged by Porcupine too; see build/faults.html",
         _tests("tests/cluster/test_real_faults.py -s -rs"),
     ),
+    "fleet": Campaign(
+        "100 real client agents, and the cluster of init, in procedures and faults; judges logs",
+        _tests("tests/cluster/test_fleet.py tests/cluster/test_procedure_logs.py -s"),
+    ),
     "from-consul": Campaign(
         "Consul fleets with Patroni move over, back and over again; also with each step killed",
         lambda _scale: [f"pytest {_files_with('consul_fleet|streaming', 'tests/from_consul')} -s"],

@@ -30,6 +30,15 @@ def cpu_s_of(agent: AgentProcess) -> float:
     return float(times.user + times.system)
 
 
+def memory_mib_of(agent: AgentProcess) -> float:
+    """Return the resident memory of an agent and its helper processes."""
+    process, total = _process_of(agent), 0
+    for each in (process, *process.children(recursive=True)):
+        with suppress(psutil.NoSuchProcess):  # the script of a check has ended
+            total += each.memory_info().rss
+    return total / 2**20
+
+
 def usages_of(agents: Sequence[AgentProcess], round_costs: Sequence[float]) -> list[Usage]:
     # First, because a server's metrics run self-checks, which start plugin workers on all servers.
     threads = [_process_of(each).num_threads() for each in agents]
