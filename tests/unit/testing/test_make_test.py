@@ -195,7 +195,8 @@ def test_ci_runs_every_phase_and_ends_with_their_times(
 def test_ci_lists_its_phases_after_a_wrong_name(tmp_path: Path) -> None:
     passed, output = ci("test tset", MARKED, tmp_path)
     assert 'there is no phase "tset"' in output
-    assert re.findall(r"(?m)^  (\w+)", output) == ["check", "lowest", "test", "slow", "alone"]
+    phases = ["check", "lowest", "test", "slow", "alone", "hosts"]
+    assert re.findall(r"(?m)^  (\w+)", output) == phases
     assert "passed" not in output
     assert not passed
 
