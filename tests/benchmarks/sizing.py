@@ -151,6 +151,7 @@ async def _grow(side: Side, step: int, steps: dict[int, Figures]) -> None:
             running += [group.create_task(each.run(servers)) for each in new]
             running += [group.create_task(each.report_syncs()) for each in new]
             await in_groups([each.register for each in new])
+            await in_groups([each.send_coordinate for each in new])  # later calls only compare it
             await in_groups([each.create_session for each in new])
             await in_groups([each.use_views for each in hosts])
             gc.freeze()  # no real agent would scan the objects of all agents
