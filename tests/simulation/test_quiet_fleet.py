@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections import Counter
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -46,10 +47,11 @@ async def stay_quiet(cluster: Cluster) -> None:
         sent[target[1]] += source[0] in clients
         return arrivals(source, target)
 
-    cluster.network.arrivals = counted
     leader, seconds = cluster.leader(), 60
+    assert leader
     first_index = leader.driver.commit_index
-    await asyncio.sleep(seconds)
+    with patch.object(cluster.network, "arrivals", counted):
+        await asyncio.sleep(seconds)
     entries_per_s = (leader.driver.commit_index - first_index) / seconds
     calls_per_s, gossip_per_s = (sent[port] / seconds / len(clients) for port in (RPC_PORT, 8301))
     seen = f"{entries_per_s=}, {calls_per_s=}, {gossip_per_s=}"
