@@ -56,14 +56,16 @@ class CoordinateSync(msgspec.Struct, frozen=True):
         denials = 0
         was_denied = False
         now_s = asyncio.get_running_loop().time
-        # The first coordinate rests on few measurements, so the second is written in any case.
-        refresh_at_s = now_s() + self.interval_s
+        refresh_at_s = math.inf
         while True:
             try:
                 is_due = now_s() >= refresh_at_s
                 stored = await self.send(also_small_move=is_due)
                 was_denied = False
-                if is_due and stored:
+                if stored and refresh_at_s == math.inf:
+                    # The first coordinate rests on few measurements, so always write the second.
+                    refresh_at_s = now_s()
+                elif stored and is_due:
                     refresh_at_s = now_s() + self._spread(self.cluster_size() / SMALL_MOVES_PER_S)
             except PermissionDenied as denied:
                 level = logging.DEBUG if was_denied else logging.WARNING

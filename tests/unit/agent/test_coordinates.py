@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
+
+from msgspec.structs import replace
 
 from registry.agent.gossip.coordinates import CoordinateSync
 from registry.state.base import Command, ReadOptions
@@ -10,6 +13,7 @@ from registry.state.catalog.commands import Register
 from registry.state.catalog.coordinates import GetCoordinates
 from registry.testing.consensus import InstantBackend
 from registry.values.coordinates import Coordinate
+from support.timing.waiting import until
 
 
 class CountingBackend(InstantBackend):
@@ -53,6 +57,22 @@ async def test_a_changed_coordinate_is_written_once_the_node_exists() -> None:
     places[0] = Coordinate(height=0.5)
     assert await sync.send() is True
     assert await stored(backend) == [Coordinate(height=0.5)]
+
+
+async def test_the_second_coordinate_does_not_wait_if_the_first_was_late() -> None:
+    """An agent that joins long after its start has measured nothing at its first write."""
+    backend = CountingBackend()
+    places = [Coordinate()]
+    sync = replace(sync_of(backend, places, size=1000), interval_s=0.01, rate=1e6)
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(sync.run())
+        await until(lambda: backend.writes == 1)  # the catalog does not know the node yet
+        await backend.write(Register(node="node1", address="127.0.0.1"))
+        await until(lambda: backend.writes == 3)
+        places[0] = Coordinate(height=0.001)
+        await until(lambda: backend.writes == 4)
+        assert await stored(backend) == places
+        running.cancel()
 
 
 def test_large_clusters_write_less_often() -> None:
