@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -47,6 +48,9 @@ METHOD = "raft"
 #: Limits of the queue for one peer. Raft itself keeps at most a few hundred messages in flight.
 MESSAGES_MAX = 4096
 BYTES_MAX = 64 << 20
+
+#: A peer that has announced its stop is logged as unreachable only after this time.
+RETURN_S = 60.0
 
 
 @dataclass(eq=False)
@@ -144,6 +148,7 @@ class RpcTransport:
         self._links: dict[str, _Link] = {}
         self._configured: frozenset[str] = frozenset()
         self._reported: dict[str, tuple[str, str]] = {}  # peer -> logged address, reason
+        self._due_back_s: dict[str, float] = {}  # peer -> end of its announced absence
         self._undecodable = 0
         self._unidentified = 0
 
@@ -169,6 +174,7 @@ class RpcTransport:
         for gone in before - self._configured:
             self._drop(gone)
             self._reported.pop(gone, None)
+            self._due_back_s.pop(gone, None)
 
     def send(self, messages: Sequence[AnyMessage]) -> None:
         by_receiver: dict[str, list[bytes]] = {}
@@ -275,6 +281,7 @@ class RpcTransport:
             self._addresses.connected(peer, address)
             connection.when_ended(partial(self._addresses.disconnected, peer, address))
             connection.when_ended(partial(self._report_goodbye, peer, connection))
+            self._due_back_s.pop(peer, None)
             if self._reported.pop(peer, None) is not None:
                 name = self._addresses.name_of(peer)
                 logger.info("raft peer is reachable again: peer=%s address=%s", name, address)
@@ -303,9 +310,11 @@ class RpcTransport:
         return connection
 
     def _report_goodbye(self, peer: str, connection: Connection) -> None:
-        """Log an end that the peer has announced, so that its absence is not logged as a fault."""
+        """Log an end that the peer has announced, so that a short absence is no warning."""
         if reason := connection.goodbye:
             self._reported[peer] = connection.address, reason
+            if peer in self._configured:
+                self._due_back_s[peer] = asyncio.get_running_loop().time() + RETURN_S
             name = self._addresses.name_of(peer)
             logger.info("raft peer ends its connection: peer=%s reason=%s", name, reason)
 
@@ -317,8 +326,10 @@ class RpcTransport:
             return  # the RPC pool logs this error if it persists
         address, reason = self._reported.get(peer, ("", ""))
         is_news = isinstance(error, Declined) and error.reason != reason
-        if address == error.address and not is_news:
+        is_overdue = asyncio.get_running_loop().time() >= self._due_back_s.get(peer, math.inf)
+        if address == error.address and not is_news and not is_overdue:
             return
+        self._due_back_s.pop(peer, None)
         self._reported[peer] = error.address, error.reason
         logger.warning(
             "raft peer is unreachable: peer=%s address=%s reason=%s",

@@ -291,10 +291,18 @@ async def test_an_unreachable_peer_is_logged_once(
     assert line.startswith(f"raft peer is unreachable: peer=b address={b.address} reason=")
 
 
-@pytest.mark.parametrize("is_announced", [True, False])
-async def test_a_peer_that_stops_is_a_warning_only_without_an_announcement(
-    ends: tuple[End, End], caplog: pytest.LogCaptureFixture, is_announced: bool
+@pytest.mark.parametrize(
+    ("is_announced", "return_s", "warnings"), [(False, 60, 1), (True, 60, 0), (True, 0, 1)]
+)
+async def test_a_peer_that_announces_its_stop_is_a_warning_only_if_it_stays_away(
+    ends: tuple[End, End],
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    is_announced: bool,
+    return_s: float,
+    warnings: int,
 ) -> None:
+    monkeypatch.setattr("registry.server.peers.raft_transport.RETURN_S", return_s)
     a, b = ends
     async with running(a):
         async with running(b):
@@ -305,8 +313,8 @@ async def test_a_peer_that_stops_is_a_warning_only_without_an_announcement(
             if is_announced:
                 b.network.rpc.announce_end("stopping")
                 await until(lambda: len(a.receiver.lost) > 1)
-        await until(lambda: len(a.receiver.lost) > 5)
-    assert ("raft peer is unreachable: peer=b" in caplog.text) != is_announced
+        await until(lambda: len(a.receiver.dead) > 3)  # each refused dial counts
+    assert caplog.text.count("raft peer is unreachable: peer=b") == warnings
 
 
 # Callers with a false identity
