@@ -7,10 +7,10 @@ from collections import Counter
 
 from support.plugins.packages import REPOSITORY
 
-#: Methods that asyncio, logging, uvicorn or Starlette call, and what only other people's code uses.
+#: Methods that Python, uvicorn or Starlette call, and what only other people's code uses.
 CALLED_FROM_OUTSIDE = {
     *("datagram_received", "error_received", "eof_received"),
-    *("_start_asgi_task", "on_response_complete", "check_config", "makeRecord"),
+    *("_start_asgi_task", "on_response_complete", "check_config", "makeRecord", "create_module"),
     *("kv_put", "kv_delete", "kv_list"),
 }
 
