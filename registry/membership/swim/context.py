@@ -119,7 +119,7 @@ class SwimContext:
     def note(self, text: str, *, is_warning: bool = True, is_of_probe: bool = False) -> None:
         self.outputs.append(LogNotice(text, is_warning, is_of_probe))
 
-    def drop(self, reason: str, detail: str) -> None:
+    def drop(self, reason: str, detail: str, *, is_warning: bool = True) -> None:
         """Count dropped input. Log only the 1st, 2nd, 4th, 8th … drop for each reason.
 
         Otherwise any sender could fill the log.
@@ -127,7 +127,8 @@ class SwimContext:
         self.dropped[reason] += 1
         count = self.dropped[reason]
         if count & (count - 1) == 0:
-            self.note(f"gossip dropped: {detail} reason={reason} count={count}")
+            text = f"gossip dropped: {detail} reason={reason} count={count}"
+            self.note(text, is_warning=is_warning)
 
     # Packets.
 

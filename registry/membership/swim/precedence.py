@@ -139,7 +139,9 @@ class Precedence:
             return False
         node = _claimed_node(message)
         if reason := self._context.delegate.alive_error(node):
-            self._context.drop("refused", f"node={message.node}: {reason}")
+            # Gossip can reach a new node before the reply to its join, which is no fault.
+            has_joined = len(self._context.nodes) > 1
+            self._context.drop("refused", f"node={message.node}: {reason}", is_warning=has_joined)
             self.suspect_if_foreign(node)
             return False
         return True

@@ -249,6 +249,18 @@ def test_a_node_that_the_serf_layer_refuses_is_ignored() -> None:
     assert core.statistics()["dropped_refused"] == 1
 
 
+@pytest.mark.parametrize("has_joined", [False, True])
+def test_refused_gossip_is_a_warning_only_after_the_join(has_joined: bool) -> None:
+    """A member may gossip to a new node before the reply to its join has arrived."""
+    core, delegate = started()
+    if has_joined:
+        core.receive_packet(encode(alive("ann")), SOMEBODY, 1)
+    delegate.refuses = lambda node: "another cluster"
+    core.receive_packet(encode(alive("bob")), SOMEBODY, 1)
+    notices = [each for each in core.take_output() if isinstance(each, LogNotice)]
+    assert [each.is_warning for each in notices] == [has_joined]
+
+
 def test_the_list_of_nodes_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(precedence, "NODES_MAX", 10)
     core, _ = started()
