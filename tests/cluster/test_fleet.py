@@ -21,6 +21,9 @@ from support.soak.usage import cpu_s_of, memory_mib_of
 
 CLIENTS = size(6, 100)
 QUIET_S = min(size(5, 60), 60)
+#: Each agent writes a second coordinate within 30 s, which no answer tells from the first one.
+#: These writes belong to the start. A small fleet stays within the limit in spite of them.
+END_OF_START_S = 31 if CLIENTS > 6 else 0
 OUTAGE_S = min(size(3, 20), 20)
 ENTRIES_PER_S_MAX = 1
 
@@ -41,6 +44,7 @@ def test_a_quiet_fleet_commits_little(cluster: Fleet) -> None:
     leader = cluster.leader()
     roles = {"leader": [leader], "follower": cluster.followers(), "client": cluster.clients}
     wait_until(cluster.has_all_coordinates, "each node's first coordinate", seconds=PATIENCE_S)
+    time.sleep(END_OF_START_S)
     with only_warnings(cluster.logs):
         first_index = cluster.commit_index()
         before_s = {agent: cpu_s_of(agent) for agent in cluster.agents}
@@ -87,6 +91,7 @@ def test_the_gossip_key_is_rotated(cluster: Fleet) -> None:
                 cluster.clients[0].run("keyring", step)
         for agent in cluster.agents:
             agent.write_config("20-key.json", {"encrypt": NEW_KEY})
+            agent.client.put("/v1/agent/reload")  # one at a time, because they share two cores
         cluster.spread("with the new key")
 
 
