@@ -71,10 +71,13 @@ def installed() -> list[FoundPlugin]:
 
 def _at_entry_point(point: EntryPoint) -> FoundPlugin:
     package, version = (point.dist.name, point.dist.version) if point.dist else ("", "")
-    module = point.value.partition(":")[0].strip()
-    note_installed(point.name, module, is_ours=package in OUR_PACKAGES)
+
+    def load() -> object:
+        note_installed(point.name, point.module, is_ours=package in OUR_PACKAGES)
+        return point.load()
+
     return FoundPlugin(
-        name=point.name, source=INSTALLED, version=version, load=point.load, package=package
+        name=point.name, source=INSTALLED, version=version, load=load, package=package
     )
 
 
