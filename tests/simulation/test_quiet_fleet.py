@@ -111,9 +111,12 @@ async def lose_each_server(cluster: Cluster) -> None:
 
         await cluster.within(30, "election", lacks_leader)
         await cluster.put("/v1/kv/news", "new")
-        limit_s = max(cluster.scheduler.now_s + 1, lost_at_s + 10 * is_frozen)
+        # Until the election ends, a follower dials the frozen leader, and a dial takes up to 3 s.
+        written_s = cluster.scheduler.now_s
+        limit_s = max(written_s + 3, lost_at_s + 10) if is_frozen else written_s + 1
         assert (await read).body == b"new"
-        assert cluster.scheduler.now_s <= limit_s
+        took_s = cluster.scheduler.now_s - lost_at_s
+        assert cluster.scheduler.now_s <= limit_s, f"{took_s=}, {is_frozen=}, {server.name}"
         server.process.resume() if is_frozen else server.start()
         await asyncio.sleep(30)
 
