@@ -158,7 +158,8 @@ def test_a_tracer_of_starlette_or_uvicorn_sees_no_request(tmp_path):
     assert (tmp_path / "seen").read_text() == "patched\n"
 
 
-@pytest.mark.parametrize("plugin", [each for each in CHOSEN if each in TRACERS])
+@pytest.mark.campaign
+@pytest.mark.parametrize("plugin", list(TRACERS))
 def test_a_tracer_gets_a_plugins_own_spans_and_no_requests(tmp_path, plugin):
     with stand_in() as (address, received):
         agent = new_agent(plugin, tmp_path, address)
