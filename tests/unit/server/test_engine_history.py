@@ -322,7 +322,8 @@ async def test_a_server_does_not_continue_a_log_that_has_lost_its_seal() -> None
         end = log.end
         with delayed_snapshots() as wanted:
             scene.start(standby, late)
-            await reports(late, "lacks entries up to")
+            # The rest of the text depends on who tells it first: the leader, or a server's report.
+            await reports(late, "lacks entries")
             await until(wanted.is_set, "the leader wants to send a snapshot")
         await until(lambda: not scene.missing(late))
         assert log.end == end
