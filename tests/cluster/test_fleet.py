@@ -21,9 +21,9 @@ from support.soak.usage import cpu_s_of, memory_mib_of
 
 CLIENTS = size(6, 100)
 QUIET_S = min(size(5, 60), 60)
-#: Each agent writes a second coordinate within 30 s, which no answer tells from the first one.
+#: Each agent writes two more coordinates within 60 s, which no answer tells from the first one.
 #: These writes belong to the start. A small fleet stays within the limit in spite of them.
-END_OF_START_S = 31 if CLIENTS > 6 else 0
+END_OF_START_S = 61 if CLIENTS > 6 else 0
 OUTAGE_S = min(size(3, 20), 20)
 ENTRIES_PER_S_MAX = 1
 

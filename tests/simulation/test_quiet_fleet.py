@@ -38,7 +38,7 @@ async def stay_quiet(cluster: Cluster) -> None:
     await wait_for_coordinates(cluster, 60)
     await cluster.put("/v1/kv/news", "old")
     reads = [await start_waiting(cluster, each) for each in cluster.clients]
-    await asyncio.sleep(40)  # each agent writes its second coordinate
+    await asyncio.sleep(70)  # each agent writes its first coordinates
 
     sent = Counter[int]()
     arrivals, clients = cluster.network.arrivals, {each.ip for each in cluster.clients}
@@ -78,7 +78,7 @@ async def lose_and_move_a_coordinate(cluster: Cluster) -> None:
 
     far, lost, *_ = cluster.clients
     await wait_for_coordinates(cluster, 60)
-    await asyncio.sleep(40)
+    await asyncio.sleep(70)
     await cluster.put("/v1/catalog/deregister", json.dumps({"Node": lost.name}))
     await cluster.put("/v1/catalog/register", json.dumps({"Node": lost.name, "Address": lost.ip}))
     await wait_for_coordinates(cluster, 31)

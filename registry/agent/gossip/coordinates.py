@@ -37,6 +37,10 @@ LARGE_MOVE_S, LARGE_MOVE_SHARE = 0.002, 0.1
 #: All nodes together write at most this many small moves per second.
 SMALL_MOVES_PER_S = 0.4
 
+#: An agent writes this many coordinates however little they have moved. The first ones rest on too
+#: few measurements to tell zones apart.
+FIRST_WRITES = 3
+
 
 class CoordinateSync(msgspec.Struct, frozen=True):
     """Writes this node's coordinate if the catalog has a different one."""
@@ -56,17 +60,17 @@ class CoordinateSync(msgspec.Struct, frozen=True):
         denials = 0
         was_denied = False
         now_s = asyncio.get_running_loop().time
-        refresh_at_s = math.inf
+        refresh_at_s, refreshes = -math.inf, 0
         while True:
             try:
                 is_due = now_s() >= refresh_at_s
                 stored = await self.send(also_small_move=is_due)
                 was_denied = False
-                if stored and refresh_at_s == math.inf:
-                    # The first coordinate rests on few measurements, so always write the second.
-                    refresh_at_s = now_s()
-                elif stored and is_due:
-                    refresh_at_s = now_s() + self._spread(self.cluster_size() / SMALL_MOVES_PER_S)
+                if stored and is_due:
+                    refreshes += 1
+                    if refreshes >= FIRST_WRITES:
+                        wait_s = self._spread(self.cluster_size() / SMALL_MOVES_PER_S)
+                        refresh_at_s = now_s() + wait_s
             except PermissionDenied as denied:
                 level = logging.DEBUG if was_denied else logging.WARNING
                 was_denied = True

@@ -59,7 +59,7 @@ async def test_a_changed_coordinate_is_written_once_the_node_exists() -> None:
     assert await stored(backend) == [Coordinate(height=0.5)]
 
 
-async def test_the_second_coordinate_does_not_wait_if_the_first_was_late() -> None:
+async def test_the_next_coordinates_do_not_wait_if_the_first_was_late() -> None:
     """An agent that joins long after its start has measured nothing at its first write."""
     backend = CountingBackend()
     places = [Coordinate()]
@@ -69,9 +69,10 @@ async def test_the_second_coordinate_does_not_wait_if_the_first_was_late() -> No
         await until(lambda: backend.writes == 1)  # the catalog does not know the node yet
         await backend.write(Register(node="node1", address="127.0.0.1"))
         await until(lambda: backend.writes == 3)
-        places[0] = Coordinate(height=0.001)
-        await until(lambda: backend.writes == 4)
-        assert await stored(backend) == places
+        for writes, height in ((4, 0.0005), (5, 0.001)):
+            places[0] = Coordinate(height=height)
+            await until(lambda count=writes: backend.writes == count)
+            assert await stored(backend) == places
         running.cancel()
 
 
