@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import re
 import sys
+import threading
 from collections.abc import Iterator
 from traceback import walk_stack
 from typing import NamedTuple
@@ -70,7 +71,7 @@ def guard_library_logs() -> None:
             return
         modules = {str(it.f_globals.get("__name__")) for it, _ in walk_stack(sys._getframe(1))}
         owners = [owner for owner in map(_owner_of, modules) if owner]
-        if any(not owner.is_ours for owner in owners):
+        if any(not owner.is_ours for owner in owners) or (not owners and _is_late_error(record)):
             handle(self, record)
             return
         # A pool may work for us. Any other thread without our code is a library's own.
@@ -79,6 +80,15 @@ def guard_library_logs() -> None:
             _handle_without_root(self, record)
 
     logging.Logger.handle = guarded  # type: ignore[method-assign]
+
+
+def _is_late_error(record: logging.LogRecord) -> bool:
+    """A framework logs the exception of a plugin's view or job after that code has ended.
+
+    The agent's loop is in the main thread, where no plugin runs.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    return record.levelno >= logging.ERROR and not is_main
 
 
 def _is_in(module: str, *packages: str) -> bool:

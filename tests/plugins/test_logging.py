@@ -187,3 +187,30 @@ def test_a_plugin_may_use_the_whole_interface_of_a_logger(tmp_path, setup):
     with AgentProcess(tmp_path, arguments=write_plugin(tmp_path, "file", setup)) as agent:
         pass
     assert "[ERROR] agent.plugin.speaker: heard\n" in agent.log_path.read_text()
+
+
+#: Django logs a view's exception after the view has ended, so no code of the plugin is running.
+DJANGO = """
+from django.conf import settings
+from django.core.asgi import get_asgi_application
+from django.urls import path
+from registry.hooks import HttpRoute, hookimpl
+from starlette.routing import Mount
+
+urlpatterns = [path("order", lambda request: 1 / 0)]
+handlers = {"console": {"class": "logging.StreamHandler"}}
+logging = {"version": 1, "handlers": handlers, "root": {"handlers": ["console"]}}
+logging["disable_existing_loggers"] = False
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], LOGGING=logging)
+
+@hookimpl
+def registry_http_routes():
+    return [HttpRoute(Mount("/shop", get_asgi_application()))]
+"""
+
+
+def test_the_error_of_a_mounted_framework_reaches_the_plugins_handler(tmp_path):
+    (tmp_path / "shop.py").write_text(DJANGO)
+    with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=shop.py")) as agent:
+        agent.client.get("/shop/order", accept=(500,))
+    assert "ZeroDivisionError" in agent.log_path.read_text()
