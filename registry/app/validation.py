@@ -71,7 +71,7 @@ def validate_paths(
         plugin_dirs=tuple(plugin_dirs),
     )
     try:
-        with closing(load_plugins(flags, builtins.load())) as plugins:
+        with closing(load_plugins(flags, builtins.load(), skips_absent=True)) as plugins:
             formats = file_formats(plugins)
             rejected = ErrorCollector()
             read = list(read_paths(flags.paths, config_format, formats, rejected))

@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, cast
@@ -51,6 +52,14 @@ class PluginSelection(msgspec.Struct, frozen=True, kw_only=True):
         paths = [Path(start_state.absolute(each)) for each in self.dirs]
         in_directories(paths, _DIRS_KEY)
         return paths
+
+    def absent_dirs(self) -> list[str]:
+        """Return those of `dirs` that this host lacks."""
+        return [it for it in self.dirs if it and not os.path.exists(start_state.absolute(it))]
+
+    def without_absent_dirs(self) -> PluginSelection:
+        absent = self.absent_dirs()
+        return msgspec.structs.replace(self, dirs=tuple(it for it in self.dirs if it not in absent))
 
     def wants(self, name: str) -> bool:
         if name in self.disable:

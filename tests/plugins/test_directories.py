@@ -60,9 +60,14 @@ def test_validate_loads_the_plugin_once(
     ids=["missing", "empty", "too long", "invalid"],
 )
 def test_a_wrong_directory_is_named(dirs: list[str], error: str) -> None:
-    [problem] = problems(dirs, [])
+    [problem] = problems(dirs, ["own"])
     assert problem.startswith("plugins.dirs: ")
     assert error in problem
+
+
+def test_a_hosts_directory_may_be_missing_on_the_operators_machine() -> None:
+    Path("agent.json").write_text(json.dumps({"plugins": {"dirs": ["/gone"]}, "check": CHECK}))
+    assert not validate_paths(["agent.json"], "", ["own"]).errors.found
 
 
 @pytest.mark.slow

@@ -30,7 +30,7 @@ SOCKET_PATH_MAX = 107
 def host_errors(config: AgentConfig) -> ErrorCollector:
     """Return every reason why an agent with this configuration cannot start on this host."""
     errors = ErrorCollector()
-    for find in (_addresses, _unix_sockets, _files, _ui):
+    for find in (_addresses, _unix_sockets, _files, _ui, _plugins):
         for error in find(config):
             errors.add(error)
     return errors
@@ -175,6 +175,12 @@ def _has_directory(path: str | Path, config: AgentConfig) -> bool:
 def _ui(config: AgentConfig) -> Iterator[MissingOnHost]:
     if (directory := config.ui_config.dir) and not os.path.isdir(directory):
         yield MissingOnHost("ui_config.dir", f"ui_config.dir: there is no directory {directory}")
+
+
+def _plugins(config: AgentConfig) -> Iterator[MissingOnHost]:
+    for path in config.plugins.absent_dirs():
+        reason = f"plugins.dirs: {path} is not a directory or a .py file"
+        yield MissingOnHost("plugins.dirs", reason)
 
 
 def _path_error(path: str) -> str | None:

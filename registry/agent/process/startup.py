@@ -17,7 +17,7 @@ from registry.agent.process.host import host_errors
 from registry.agent.storage_engine import validate_storage_engine
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AgentFlags, parse_agent_flags
-from registry.config.formats import FORMATS
+from registry.config.formats import FORMATS, Load
 from registry.config.loading import (
     LoadedConfig,
     file_formats,
@@ -29,6 +29,7 @@ from registry.errors import ConfigError
 from registry.plugins import Plugins
 from registry.plugins.discovery import in_directories
 from registry.plugins.log_engines import log_opener
+from registry.plugins.settings import PluginSelection
 
 #: Begins the line with the result of a trial start. Other versions read it, so it must not change.
 TRIAL_REPORT = "\ntrial start: "
@@ -57,15 +58,25 @@ def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> Ag
     return AgentStartup(flags, plugins, loaded)
 
 
-def load_plugins(flags: AgentFlags, builtins: Mapping[str, object]) -> Plugins:
-    """Load the plugins that the flags and the configuration files select."""
+def load_plugins(
+    flags: AgentFlags, builtins: Mapping[str, object], *, skips_absent: bool = False
+) -> Plugins:
+    """Load the plugins that the flags and the configuration files select.
+
+    With `skips_absent`, it is no error if this host lacks one of `plugins.dirs`.
+    """
+
+    def selection(formats: Mapping[str, Load]) -> PluginSelection:
+        selected = plugin_selection(flags, formats)
+        return selected.without_absent_dirs() if skips_absent else selected
+
     directories = [Path(path) for path in flags.plugin_dirs]
-    first = plugin_selection(flags)
+    first = selection(FORMATS)
     plugins = Plugins.load(directories, first, builtins=builtins)
     preview_plugin_settings(flags, plugins)
     # A file that only a plugin can read, such as YAML, may name further directories.
     formats = file_formats(plugins)
-    whole = first if formats == FORMATS else plugin_selection(flags, formats)
+    whole = first if formats == FORMATS else selection(formats)
     if whole.dirs != first.dirs:
         directories += first.directories()
         known = len(in_directories(directories))
