@@ -46,7 +46,7 @@ def main() -> int:
     except KeyboardInterrupt:
         return 130
     if is_agent:
-        from registry.agent.process.own_loggers import release_early_records, separate_loggers
+        from registry.agent.process.own_loggers import release, separate_loggers, take_early_records
         from registry.agent.process.signals import reset_signals_in_forks
         from registry.runtime import start_state
 
@@ -61,7 +61,7 @@ def main() -> int:
             return run_and_end(run)
         finally:
             if is_agent:  # a plugin's warning may explain why the start has failed
-                release_early_records()
+                release(take_early_records())
     return run()
 
 

@@ -214,3 +214,13 @@ def test_the_error_of_a_mounted_framework_reaches_the_plugins_handler(tmp_path):
     with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=shop.py")) as agent:
         agent.client.get("/shop/order", accept=(500,))
     assert "ZeroDivisionError" in agent.log_path.read_text()
+
+
+def test_a_plugin_that_cannot_be_loaded_is_an_error_in_the_agents_log(tmp_path):
+    (tmp_path / "broken.py").write_text("import absent_library")
+    flags = ("-dev", "-plugin-dir=broken.py", "-log-file=own.log")
+    with AgentProcess(tmp_path, arguments=flags) as agent:
+        pass
+    for log in (agent.log_path, *tmp_path.glob("own*.log")):
+        (line,) = (each for each in log.read_text().splitlines() if "plugin failed" in each)
+        assert "[ERROR] agent.plugins: plugin failed plugin=broken hook=load" in line

@@ -26,7 +26,13 @@ from typing import TextIO
 
 from registry.agent.process import crash_report
 from registry.agent.process.log_files import LogFile, is_device
-from registry.agent.process.own_loggers import ROOT, keep_open, release_early_records, root_logger
+from registry.agent.process.own_loggers import (
+    ROOT,
+    keep_open,
+    release,
+    root_logger,
+    take_early_records,
+)
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, escape_bytes
@@ -351,6 +357,7 @@ def configure(config: AgentConfig, tap: LogTap, *, reports_crashes: bool = False
     if config.enable_syslog:
         handlers.append(_syslog_handler(config))
     root = root_logger()
+    early = take_early_records()
     for old in list(root.handlers):
         if not isinstance(old, LiveLog):
             root.removeHandler(old)
@@ -362,7 +369,7 @@ def configure(config: AgentConfig, tap: LogTap, *, reports_crashes: bool = False
     root.propagate = False
     tap.level = level
     set_level(level, tap)
-    release_early_records()
+    release(early)
 
 
 def set_level(level: int, tap: LogTap) -> None:

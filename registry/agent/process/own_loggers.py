@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from registry.runtime import plugin_logs
@@ -68,7 +68,7 @@ def _is_console(handler: logging.Handler) -> bool:
 
 
 class _EarlyRecords(logging.Handler):
-    """Keeps what plugins log when they are imported, which is before the log is configured."""
+    """Keeps the records from before the log is configured, as when plugins are imported."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,15 +78,21 @@ class _EarlyRecords(logging.Handler):
         self.records.append(record)
 
 
-def release_early_records() -> None:
-    """Pass the plugins' early records to the agent's log, and stop keeping records."""
-    parent = logging.getLogger(plugin_logs.PARENT)
-    for early in [each for each in parent.handlers if isinstance(each, _EarlyRecords)]:
-        parent.propagate = True
-        parent.removeHandler(early)
-        parent.setLevel(logging.NOTSET)
-        for record in early.records.copy():  # a plugin's thread may still add a record
-            parent.handle(record)
+def take_early_records() -> list[logging.LogRecord]:
+    """Return the records that wait for the agent's log, and stop keeping records."""
+    logging.getLogger(plugin_logs.PARENT).setLevel(logging.NOTSET)
+    root = root_logger()
+    for early in root.handlers:
+        if isinstance(early, _EarlyRecords):
+            root.removeHandler(early)
+            return list(early.records.copy())  # a plugin's thread may still add a record
+    return []
+
+
+def release(records: Iterable[logging.LogRecord]) -> None:
+    """Pass records to the agent's log, or to standard error if the start has failed before it."""
+    for record in records:
+        root_logger().handle(record)
 
 
 def root_logger() -> logging.Logger:
@@ -116,10 +122,8 @@ def separate_loggers() -> None:
         return own.getLogger(name) if str(name).startswith(f"{ROOT}.") else get_shared(name)
 
     shared.getLogger = get_logger  # type: ignore[method-assign]
-    plugins = own.getLogger(plugin_logs.PARENT)
-    plugins.setLevel(logging.DEBUG)
-    plugins.addHandler(_EarlyRecords())
-    plugins.propagate = False
+    own.getLogger(plugin_logs.PARENT).setLevel(logging.DEBUG)
+    own.getLogger(ROOT).addHandler(_EarlyRecords())
 
 
 def _with_chosen_class(logger: logging.Logger) -> logging.Logger:
