@@ -419,8 +419,6 @@ def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
     elif expect and expect % 2 == 0:
         reason = f"an even number of servers tolerates no more failures than {expect - 1}"
         yield f"bootstrap_expect = {expect}: {reason}"
-    if expect:
-        yield f"bootstrap_expect > 0: expecting {expect} servers"
     is_listed = config.acl.enabled or config.http_config.allow_write_http_from
     if config.enable_script_checks and not config.restricts_writers:
         yield (

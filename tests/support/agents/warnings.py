@@ -11,8 +11,8 @@ import psutil
 
 from registry.testing.process import wait_until
 
-#: What a server logs at its start, and an agent that starts before the servers. Consul does too.
-AT_A_START = ("bootstrap_expect > 0", "Join cluster failed, will retry")
+#: What an agent logs if it starts before the servers. Consul does too.
+AT_A_START = ("Join cluster failed, will retry",)
 
 #: What agents may log when servers die. None of these lines gives advice.
 OF_LOST_SERVERS = (

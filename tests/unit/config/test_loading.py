@@ -668,6 +668,10 @@ def test_a_former_name_turns_access_control_on() -> None:
     assert (config.acl.enabled, config.primary_datacenter) == (True, "dc2")
 
 
+def test_expecting_three_servers_is_no_warning() -> None:
+    assert not load(*SERVER, "-bootstrap-expect=3").warnings
+
+
 def test_expecting_one_server_means_bootstrap() -> None:
     loaded = load(*SERVER, "-bootstrap-expect=1")
     assert (loaded.config.bootstrap, loaded.config.bootstrap_expect) == (True, 0)
