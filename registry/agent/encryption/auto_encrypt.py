@@ -23,7 +23,7 @@ from registry.calls.base import validate_receiver, with_token
 from registry.calls.credentials import CertificateCall, IssuedCertificate
 from registry.config.encryption import is_ip_address
 from registry.config.tls import issued_file
-from registry.errors import RegistryError, Unavailable
+from registry.errors import PermissionDenied, RegistryError, Unavailable
 from registry.rpc.connection import HandshakeFailed, dial
 from registry.rpc.failure_streak import FailureStreak
 from registry.rpc.security import RpcSecurity, TlsPurpose
@@ -40,8 +40,6 @@ RENEW_AFTER = (0.6, 0.7)
 #: The pause between two certificate requests. It doubles if requests come in quick succession.
 BACKOFF = Backoff(0.25, 15.0)
 ANSWER_S = 30.0
-
-_ADVICE = "; the servers need auto_encrypt.allow_tls, and the agent token needs node write"
 
 
 @dataclass(eq=False)
@@ -90,14 +88,16 @@ class AutoEncryptClient:
     def _report(self, error: RegistryError | OSError) -> None:
         """Log a failed request. A server that is away is logged only when that lasts."""
         may_pass = isinstance(error, Unavailable | TimeoutError)
-        is_refused = isinstance(error, HandshakeFailed) or not (
-            may_pass or isinstance(error, OSError)
-        )
+        advice = ""
+        if isinstance(error, PermissionDenied):
+            advice = "; the agent token must exist, and needs node write"
+        elif isinstance(error, HandshakeFailed) or not (may_pass or isinstance(error, OSError)):
+            advice = "; the servers need auto_encrypt.allow_tls"
         has_lasted = self._failures.add(time.monotonic())
         logger.log(
             logging.WARNING if has_lasted or not may_pass else logging.DEBUG,
             "auto_encrypt got no certificate%s: error=%s",
-            _ADVICE if is_refused else "",
+            advice,
             str(error) or "no answer",
         )
 

@@ -214,3 +214,17 @@ async def test_only_a_server_that_refuses_a_certificate_leads_to_advice(
             assert failures("in the handshake")[0][0] == "DEBUG"
         await until(lambda: failures("refused"))
     assert set(failures("refused")) == {("WARNING", False)}
+
+
+async def test_an_unknown_token_gets_no_advice_on_the_servers_settings(
+    authority: FileAuthority, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    acl = {"enabled": True, "default_policy": "deny"}
+    keys = {"ca_file": str(authority.file), "auto_encrypt": {"tls": True}}
+    keys["acl"] = acl | {"tokens": {"agent": "5a0c1d52-7d0e-4c59-9b5e-0f3a6f6c2e11"}}
+    async with (
+        agent_in_process(config=authority.issue() | ISSUING | {"acl": acl}) as server,
+        member(tmp_path / "web", keys, server),
+    ):
+        await until(lambda: "needs node write: error=ACL not found" in caplog.text)
+    assert "allow_tls" not in caplog.text
