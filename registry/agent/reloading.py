@@ -283,7 +283,9 @@ class Reloader:
         # The next start may accept what this process cannot: scripts, or the keys of a new plugin.
         may_start = any(each.stops_start for each in faults)
         if may_start and not await asyncio.to_thread(self._would_fail_to_start):
-            faults = tuple(replace(each, stops_start=False) for each in faults)
+            faults = tuple(
+                replace(it, stops_start=False, awaits_restart=it.stops_start) for it in faults
+            )
         self._report(faults)
         if self._data_dir and self._flags.paths:
             await asyncio.to_thread(self._store, self._data_dir, loaded)

@@ -77,6 +77,8 @@ class FileFault(msgspec.Struct, frozen=True):
     effect: str
     services: tuple[str, ...]
     stops_start: bool = False
+    #: Only the running process cannot apply the file, as when its plugin is not loaded yet.
+    awaits_restart: bool = False
 
 
 class AppliedFiles(msgspec.Struct, frozen=True):

@@ -21,7 +21,7 @@ RESTART, TLS = "restart", "tls"
 #: The remedy for an agent that would fail to restart with its present files.
 FIX_FILES = (
     "Keep it running, and fix that. For the reason, run `registry validate PATH...` on its host, "
-    "with its configuration files and directories."
+    "as the agent's user, with its configuration files and directories."
 )
 
 #: The name of the note about an open upgrade.

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from registry.app.validation import validate_paths
-from registry.testing.process import AgentProcess
+from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import PLUGINS
 
 PLUGIN = """
@@ -80,6 +80,9 @@ def test_a_server_may_restart_to_get_the_plugin_but_not_without_its_directory(
         found = [*answer["Reasons"], *answer["Warnings"]]
         return " ".join(each for each in found if "restart" in each or "next start" in each)
 
+    def findings() -> str:
+        return server.client.get("/v1/operator/findings").body.decode()
+
     with AgentProcess(tmp_path, arguments=("-server", "-bootstrap", "-data-dir=data")) as server:
         settings = {"plugins": {"dirs": ["own"]}}
         server.write_config("team.json", settings)
@@ -89,6 +92,8 @@ def test_a_server_may_restart_to_get_the_plugin_but_not_without_its_directory(
         server.write_config("team.json", settings | {"check": CHECK})
         server.run("reload", status=1)
         assert "would" not in objections()
+        wait_until(lambda: "which only a restart can apply" in findings(), findings)
+        assert "mistake" not in findings()
 
         server.stop()
         server.start()

@@ -17,7 +17,7 @@ from registry.calls.syncs import (
 from registry.config.error_collector import ScriptsOff
 from registry.config.files import FileFault
 from registry.config.loading import LoadedConfig
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import escape_bytes
 from registry.values.definitions import WatchDefinition
 
 
@@ -51,20 +51,25 @@ def watch_places(watches: Sequence[WatchDefinition], loaded: LoadedConfig) -> tu
     return tuple(islice(places, BLOCKED_MAX))
 
 
-def _summary(error: ConfigError) -> str:
-    """Describe an error without its reason, which may quote a secret. The agent's log has that."""
+def _summary(fault: FileFault) -> str:
+    """Describe a fault without its reason, which may quote a secret. The agent's log has that."""
+    error = fault.errors[0]
     if isinstance(error, ScriptsOff):
         return (
             "has a script check, but script checks are off until the agent is restarted with "
             "enable_local_script_checks = true"
         )
-    return f"has a mistake at {escape_bytes(error.field)}" if error.field else "cannot be loaded"
+    if not error.field:
+        return "cannot be loaded"
+    key = escape_bytes(error.field)
+    if fault.awaits_restart:
+        return f"has {key}, which only a restart can apply"
+    return f"has a mistake at {key}"
 
 
 def _records(fault: FileFault) -> Iterator[BlockedRecord]:
-    error = fault.errors[0]
-    place = (error.file or "the configuration")[-TEXT_MAX:]
+    place = (fault.errors[0].file or "the configuration")[-TEXT_MAX:]
     ending = STOPS_START if fault.stops_start else ""
-    text = f"{_summary(error)}: {fault.effect}"[: TEXT_MAX - len(ending)] + ending
+    text = f"{_summary(fault)}: {fault.effect}"[: TEXT_MAX - len(ending)] + ending
     for service in fault.services or ("",):
         yield BlockedRecord("", FILE_KIND, place, service[:TEXT_MAX], "rejected", text)

@@ -225,9 +225,9 @@ async def restart(caller: Caller) -> list[Finding]:
 
 _SUBJECTS = {FILE_KIND: "", PLUGIN_KIND: "the plugin ", WATCH_KIND: "the watch in "}
 _REMEDIES = {
-    FILE_KIND: "Correct the file. The agent's log on that host has the full error.",
+    FILE_KIND: "The agent's log on that host has the full error.",
     PLUGIN_KIND: "Repair the plugin, or list it in plugins.disable and remove its checks and "
-    "watches. Then restart that agent. `registry plugins info NAME` on its host shows the error.",
+    "watches. Then restart that agent. Its log has the error.",
     WATCH_KIND: "`registry watches` on its host shows the error. After the repair, "
     "`registry reload` runs the handler again.",
 }

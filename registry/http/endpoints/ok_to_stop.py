@@ -107,7 +107,10 @@ def _verdict(
     if member is None:
         return None
     no_vote = f"{member.name} has no vote, so writes do not depend on it."
-    untried = "Whether it would start again was not tested: run `registry validate` on its host."
+    untried = (
+        "Whether it would start again was not tested: run `registry validate` on its host, as the "
+        "agent's user."
+    )
     return Verdict(True, (no_vote,) if trial.objection else (no_vote, untried))
 
 

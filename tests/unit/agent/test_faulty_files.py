@@ -206,7 +206,7 @@ async def test_only_a_requested_reload_turns_tls_off(
         assert verifies(await agent.ok("GET agent/self"))
         await agent.until("operator/findings", lambda found: "turns off TLS" in str(found))
         # Advice to reload only to see the error would turn off TLS.
-        assert "Correct the file. The agent" in (await agent.send("GET operator/findings")).text
+        assert "has the full error" in (await agent.send("GET operator/findings")).text
         await agent.ok(RELOAD)
         assert not verifies(await agent.ok("GET agent/self"))
         await agent.until("operator/findings", lambda found: "turns off TLS" not in str(found))
