@@ -31,8 +31,8 @@ from registry.values.fields.levels import Need, need_of
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
 FEATURE_LEVEL: Final = 6
 
-#: The level of the previous minor version. A server refuses the clusters, log entries and snapshots
-#: of lower levels. It still reads the rows that they have left in the state.
+#: The oldest level whose rules this version has. A server refuses the clusters, log entries and
+#: snapshots of lower levels. It still reads the rows that they have left in the state.
 OLDEST_LEVEL: Final = 4
 UNFINISHED_UPGRADE: Final = (
     "this cluster has not finished its upgrade to 0.12, so this version cannot run in it: run "
