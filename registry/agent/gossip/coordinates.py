@@ -32,7 +32,8 @@ RETRY_SECONDS = 1.0
 
 #: A move is large if it can change a round-trip time by more than this many seconds, plus this
 #: share of the distance from the origin. Slow links have more noise, and their nodes lie far out.
-LARGE_MOVE_S, LARGE_MOVE_SHARE = 0.002, 0.1
+#: On busy hosts, noise alone moves a coordinate by several milliseconds.
+LARGE_MOVE_S, LARGE_MOVE_SHARE = 0.01, 0.1
 
 #: All nodes together write at most this many small moves per second.
 SMALL_MOVES_PER_S = 0.4

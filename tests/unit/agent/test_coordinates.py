@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
+import pytest
 from msgspec.structs import replace
 
 from registry.agent.gossip.coordinates import CoordinateSync
@@ -57,6 +58,22 @@ async def test_a_changed_coordinate_is_written_once_the_node_exists() -> None:
     places[0] = Coordinate(height=0.5)
     assert await sync.send() is True
     assert await stored(backend) == [Coordinate(height=0.5)]
+
+
+@pytest.mark.parametrize(
+    ("old_ms", "new_ms", "is_written"),
+    [(2, 8, False), (2, 20, True), (20, 2, True)],
+    ids=["noise of a busy host", "a link becomes slow", "the link recovers"],
+)
+async def test_only_a_move_beyond_noise_is_written_at_once(
+    old_ms: int, new_ms: int, is_written: bool
+) -> None:
+    old, new = Coordinate(height=old_ms / 1000), Coordinate(height=new_ms / 1000)
+    backend = InstantBackend()
+    await backend.write(Register(node="node1", address="127.0.0.1"))
+    await sync_of(backend, [old]).send()
+    await sync_of(backend, [new]).send(also_small_move=False)
+    assert await stored(backend) == [new if is_written else old]
 
 
 async def test_the_next_coordinates_do_not_wait_if_the_first_was_late() -> None:
