@@ -26,7 +26,7 @@ from support.power.machines import Machine, cut, own_network, unavailable_reason
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 from support.upgrades.archive import built_archive
-from support.upgrades.versions import former_version, unpacked
+from support.upgrades.versions import PREVIOUS_VERSION, former_version, unpacked
 
 pytestmark = pytest.mark.campaign
 
@@ -66,7 +66,7 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Images:
         subprocess.run([present / "bin/python", *options, *paths], check=True)
 
     packages = packages_of("previous")
-    for source in former_version(directory / "previous", "0.12.0").site.glob("registry*"):
+    for source in former_version(directory / "previous", PREVIOUS_VERSION).site.glob("registry*"):
         shutil.rmtree(packages / source.name, ignore_errors=True)
         compile_again(shutil.copytree(source, packages / source.name))
 
@@ -244,9 +244,9 @@ def test_cuts_of_a_new_cluster(fleet: Fleet, rng: random.Random) -> None:
 def test_cuts_during_an_upgrade(fleet: Fleet, rng: random.Random) -> None:
     fleet.build = "previous"
     ledger = start(fleet)
-    assert all("Version: '0.12.0'" in each.log() for each in fleet.machines)
+    assert all(f"Version: '{PREVIOUS_VERSION}'" in each.log() for each in fleet.machines)
     fleet.build = "present"
-    cut_under_load(ledger, fleet.machines, "on 0.12.0, with the new version installed")
+    cut_under_load(ledger, fleet.machines, f"on {PREVIOUS_VERSION}, with the new one installed")
     recover(fleet)
     assert_nothing_is_lost(fleet, ledger)
 

@@ -10,7 +10,7 @@ import pytest
 
 from registry.testing.process import AgentProcess, wait_until
 from support.upgrades.versions import (
-    FORMER_VERSIONS,
+    PREVIOUS_VERSION,
     THROUGH_PROGRAM,
     THROUGH_PYTHON,
     Version,
@@ -105,7 +105,7 @@ def test_ok_to_stop_refuses_an_environment_that_was_renamed(tmp_path: Path) -> N
 
 
 def test_ok_to_stop_tries_the_last_release(tmp_path: Path) -> None:
-    former = former_version(tmp_path / "former", list(FORMER_VERSIONS)[-1])
+    former = former_version(tmp_path / "former", PREVIOUS_VERSION)
     running = with_plugin(present_version(tmp_path / "running"), PLUGIN)
     # The last release founds the cluster, so that its upgrade is open.
     with server_of(tmp_path, former, THROUGH_PROGRAM) as server:

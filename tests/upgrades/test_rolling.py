@@ -33,9 +33,9 @@ from support.runs.seeds import seed_from
 from support.upgrades.archive import built_archive
 from support.upgrades.stored import answers_now, config_for, fill, level_of_state
 from support.upgrades.versions import (
-    FORMER_VERSIONS,
     NEW_QUERY,
     NEW_WRITES,
+    PREVIOUS_VERSION,
     Version,
     assert_equal_stores,
     cluster_of,
@@ -316,7 +316,7 @@ async def test_to_the_next_version_and_back(tmp_path: Path) -> None:
 @pytest.mark.campaign
 @pytest.mark.parametrize("setup", ["raft", "postgres", "two datacenters"])
 def test_from_the_previous_version_and_back(tmp_path: Path, setup: str) -> None:
-    old = former_version(tmp_path / "old", list(FORMER_VERSIONS)[-1])
+    old = former_version(tmp_path / "old", PREVIOUS_VERSION)
     with ExitStack() as stack:
         arguments: Sequence[str] = ()
         if setup == "postgres":
@@ -332,7 +332,7 @@ def test_from_the_previous_version_and_back(tmp_path: Path, setup: str) -> None:
 @pytest.mark.campaign
 @pytest.mark.timeout(1800)
 def test_from_pip_on_the_oldest_python_to_the_archive_and_back(tmp_path: Path) -> None:
-    old = installed_by_pip(tmp_path / "old", list(FORMER_VERSIONS)[-1], "python3.11")
+    old = installed_by_pip(tmp_path / "old", PREVIOUS_VERSION, "python3.11")
     new = unpacked(built_archive(tmp_path / "dist"), tmp_path / "new")
     with primary_of(tmp_path, old) as cluster:
         asyncio.run(UpgradeByTheManual(cluster).run(old, new, 1))
@@ -373,7 +373,7 @@ def use_everything(agent: AgentProcess, app: str) -> None:
 
 @pytest.mark.campaign
 def test_every_command_works_between_the_move_of_the_link_and_the_restart(tmp_path: Path) -> None:
-    old = former_version(tmp_path / "old", list(FORMER_VERSIONS)[-1])
+    old = former_version(tmp_path / "old", PREVIOUS_VERSION)
     new = present_version(tmp_path / "new")
     with primary_of(tmp_path, old) as cluster:
         client = cluster.clients[0].client

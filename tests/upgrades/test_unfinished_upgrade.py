@@ -212,7 +212,7 @@ def hold_a_rollout(client: Client, app: str) -> None:
 @pytest.mark.campaign
 @pytest.mark.fresh_interpreter
 def test_a_cluster_from_0_11_keeps_its_releases_and_takes_a_blank_server(tmp_path: Path) -> None:
-    oldest, previous = (former_version(tmp_path / it, it) for it in FORMER_VERSIONS)
+    oldest, following, *later = (former_version(tmp_path / it, it) for it in FORMER_VERSIONS)
     present = present_version(tmp_path / "present")
     config = config_for(tmp_path) | {"restart_grace": "10m"}
     secrets = {"secrets": config.pop("secrets")}
@@ -243,16 +243,17 @@ def test_a_cluster_from_0_11_keeps_its_releases_and_takes_a_blank_server(tmp_pat
         assert report.endswith("held=True")
 
         for each in cluster.agents:
-            restart(cluster, each, previous)
+            restart(cluster, each, following)
         assert not late.stop_for_restart()
         present.install(late)
         assert_refuses(late, "finish-upgrade")
-        restart(cluster, late, previous)
+        restart(cluster, late, following)
         finish_upgrade(first)
-        wait_for_equal_state(cluster.servers)
-        for each in cluster.agents:
-            restart(cluster, each, present)
-        finish_upgrade(first)
+        for version in *later, present:
+            wait_for_equal_state(cluster.servers)
+            for each in cluster.agents:
+                restart(cluster, each, version)
+            finish_upgrade(first)
 
         # The log still begins with the entries of 0.11. Follow the advice of the blank server.
         second.stop()

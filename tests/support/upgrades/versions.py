@@ -35,6 +35,7 @@ FORMER_VERSIONS = {
     "0.12.0": ("77a5cc41b", 4),
     "0.13.0": ("34c957087", 5),
 }
+PREVIOUS_VERSION = list(FORMER_VERSIONS)[-1]
 
 #: Python runs this first. The package that it imports is the one that the agent runs.
 _SITECUSTOMIZE = """
