@@ -1,10 +1,13 @@
-"""Two long runs, which write their samples and their plots to `build/soak`.
+"""Three long runs, which write their samples and their plots to `build/soak`.
 
 In the first, memory, disk and the CPU time of a round level off under churn with ever new names.
 It lasts 30 minutes. Its short form ends before the limits are reached, so it checks only
 descriptors and threads: it notices a leak of one per round.
 
-The second is two hours of ordinary use (`support/soak/ordinary`). It needs whatever `make archive`
+The second has the same churn, but much faster and with the default limits. It shows in 50 minutes
+where a server's memory ends.
+
+The third is two hours of ordinary use (`support/soak/ordinary`). It needs whatever `make archive`
 and the campaign `libraries` need.
 """
 
@@ -30,7 +33,15 @@ from support.soak.ordinary.cluster import Cluster
 from support.soak.ordinary.libraries import install_libraries, library_servers
 from support.soak.ordinary.run import Footprint, Run
 from support.soak.plot import Panel, plot
-from support.soak.usage import Usage, cpu_s_of, early_and_late, growth, usages_of
+from support.soak.usage import (
+    Usage,
+    cpu_s_of,
+    early_and_late,
+    gauges_of,
+    growth,
+    memory_mib_of,
+    usages_of,
+)
 from support.upgrades.archive import built_archive
 from support.upgrades.versions import unpacked
 
@@ -51,6 +62,15 @@ CHURN_PANELS = (
     ("disk_mib", "Data directory, MiB", 1),
     ("round_cost", "CPU time of a round, % of the reference", 0.01),
 )
+
+#: The warm-up must fill the caches, which takes 2,800 rounds, and then reach a full collection.
+FAST_SAMPLES = size(10, 100)
+FAST_ROUNDS_PER_SAMPLE = 90
+#: The pace must be even: garbage in cycles waits for a full collection, so it grows with the pace.
+FAST_ROUND_S = 1 / 3
+FAST_PANELS = (*CHURN_PANELS[:3], ("descriptors", "File descriptors", 1))
+#: The gauges of two caches, and their default limits. A run that fills neither shows no end.
+CACHE_BYTES = {"consul.views.bytes": 128 << 20, "consul.http.cache.bytes": 32 << 20}
 
 ORDINARY_S = size(600, 7200)
 #: A shorter run has less time between its events, so that it still has each of them.
@@ -98,11 +118,14 @@ def soak(agents: Sequence[AgentProcess]) -> list[Sequence[Usage]]:
         costs = [(cpu_s_of(each) - before_s[each]) / reference_s for each in agents]
         row = usages_of(agents, costs)
         rows.append(row)
-        cells = ("{:6.1f}/{:.0f}/{:.1f}/{:.2f}/{}/{}".format(*each) for each in row)
-        print(f"{rounds:4} {reference_s:.2f}", *cells, flush=True)
+        print(f"{rounds:4} {reference_s:.2f}", *cells(row), flush=True)
     print(f"{len(failures)} rounds failed", *set(failures), sep="\n")
     assert len(failures) <= 1 + rounds / 100
     return list(zip(*rows, strict=True))
+
+
+def cells(row: Sequence[Usage]) -> list[str]:
+    return ["{:6.1f}/{:.0f}/{:.1f}/{:.2f}/{}/{}".format(*each) for each in row]
 
 
 def save(
@@ -138,6 +161,37 @@ def test_usage_levels_off_under_churn(tmp_path: Path) -> None:
         assert not any(grown.values()), grown
     else:
         assert all(set(each) <= SLOW_MEASURES for each in grown.values()), grown
+
+
+@pytest.mark.campaign
+@pytest.mark.timeout(size(600, 3600))
+def test_memory_ends_with_the_default_limits(tmp_path: Path) -> None:
+    with AgentCluster(tmp_path, servers=1, clients=1, config={"acl": churn.ACL}) as cluster:
+        server, client = cluster.agents
+        wait_until(lambda: len(client.client.get("/v1/catalog/nodes").json()) == 2, "all nodes")
+        callers = [server, server, server, client]
+        print(f"\njobs, the server's resident MiB, then {'/'.join(Usage._fields)} of both agents")
+        rows, resident_mib, rounds = [], [], 0
+        began_s = time.monotonic()
+        for _ in range(FAST_SAMPLES):
+            for _ in range(FAST_ROUNDS_PER_SAMPLE):
+                next_round_s = time.monotonic() + FAST_ROUND_S
+                churn.run_round(callers, rounds)
+                rounds += 1
+                time.sleep(max(0, next_round_s - time.monotonic()))
+            rows.append(usages_of(cluster.agents, [0, 0]))
+            resident_mib.append(memory_mib_of(server))
+            print(f"{rounds * len(callers):6} {resident_mib[-1]:.0f}", *cells(rows[-1]), flush=True)
+        gauges = gauges_of(server)
+    samples = dict(zip(("server", "client"), zip(*rows, strict=True), strict=True))
+    save("default-limits", samples, FAST_PANELS, (time.monotonic() - began_s) / 60)
+    print(f"at most {max(resident_mib):.0f} MiB", {name: gauges[name] for name in CACHE_BYTES})
+    assert max(resident_mib) < PLANNED_MEMORY_MIB
+    if SCALE >= 1:
+        assert all(gauges[name] > 0.4 * limit for name, limit in CACHE_BYTES.items())
+        # With these limits, objects and the disk swing between full collections and compactions,
+        # by far more than a leak would add. The run with small limits judges them.
+        assert growth(samples["server"]).keys() <= {"objects", "disk_mib"}
 
 
 def test_a_leak_is_growth_but_a_filling_cache_is_not() -> None:

@@ -185,7 +185,7 @@ CAMPAIGNS = {
         _tests("tests/clients/test_eureka_peers.py -s"),
     ),
     "libraries": Campaign(
-        "a plugin for each of 17 popular libraries runs for a minute, and through a reload",
+        "a plugin for each of 20 popular libraries runs for a minute, and through a reload",
         _tests("tests/plugins/test_libraries.py -s --timeout=0"),
     ),
     "overload": Campaign(
@@ -285,7 +285,7 @@ CAMPAIGNS = {
         _simulation,
     ),
     "soak": Campaign(
-        "30 minutes of ever new names, and two hours of ordinary use; see build/soak",
+        "ever new names with small and default limits; two hours of ordinary use; see build/soak",
         _tests("tests/cluster/test_soak.py -s"),
     ),
     "stranger": Campaign(

@@ -21,6 +21,8 @@ ACL = {
     "default_policy": "deny",
     "tokens": {"initial_management": ROOT, "agent": ROOT, "default": ROOT},
 }
+#: The size of an application's configuration. Smaller ones need hours to fill their default cache.
+_CONFIG_BYTES = 16 << 10
 _RULES = """
 key_prefix "soak/NAME/" { policy = "write" }
 service_prefix "NAME" { policy = "write" }
@@ -62,6 +64,7 @@ class _Job:
         self._use_lock()
         self._use_node()
         self._use_service()
+        self._fill_caches()
         self._writer.put(f"/v1/event/fire/{self._name}", body=b"done")
         self._operator.delete(f"/v1/acl/token/{self._token['AccessorID']}")
         self._operator.delete(f"/v1/acl/policy/{self._policy['ID']}")
@@ -112,8 +115,15 @@ class _Job:
         self._reader.get(f"/v1/health/service/{name}", {"cached": True})
         self._reader.get("/v1/catalog/services")
         self._look_up(f"{name}.service")
-        self._look_up(f"{name}-absent.service")
         self._writer.put(f"/v1/agent/service/deregister/{name}")
+
+    def _fill_caches(self) -> None:
+        """Ask for absent services. No write and no deleted token makes these answers outdated."""
+        for at in range(3):
+            name = f"{self._name}-absent-{at}"
+            for _ in range(2):
+                self._other.client.get(f"/v1/health/service/{name}")
+                self._look_up(f"{name}.service")
 
     def _look_up(self, name: str, *, over_tcp: bool = False) -> None:
         question = dns.message.make_query(f"{name}.consul.", "A")
@@ -123,7 +133,7 @@ class _Job:
 
 def _release(application: str, agents: Sequence[AgentProcess]) -> None:
     """Release a repository in which this application replaces that of the previous round."""
-    files = {f"{application}/default.yaml": f"name: {application}"}
+    files = {f"{application}/default.yaml": f"name: {application}\nfiller: {'x' * _CONFIG_BYTES}"}
     release = {"Repository": "soak", "Files": files, "Prune": True}
     agents[0].client.put("/v1/release/apply", json_body=release)
     for agent in agents:

@@ -40,7 +40,7 @@ CONSTANTS: dict[str, dict[str, object]] = {
     "agent.telemetry.metrics": {"RECENT_VALUES": 16},
     "agent.views.remote": {"_TERMS_MAX": 32},
     "features.appconfig.releases.retention": {"STORED_BYTES_MAX": 1 << 20},
-    "features.appconfig.serving.reading": {"CACHE_BYTES_MAX": 16 << 10},
+    "features.appconfig.serving.reading": {"CACHE_BYTES_MAX": 256 << 10},
     "features.appconfig.serving.reporting": {"KEPT_S": 60.0},
     "features.console.state.availability": {"REMOVALS_MAX": 100},
     "features.dns.answering": {"REPLY_BYTES_MAX": 32 << 10},

@@ -39,6 +39,12 @@ def memory_mib_of(agent: AgentProcess) -> float:
     return total / 2**20
 
 
+def gauges_of(agent: AgentProcess) -> dict[str, float]:
+    """Return the agent's gauges by name. Of a gauge with labels, that is any one series."""
+    gauges = agent.client.get("/v1/agent/metrics").json()["Gauges"]
+    return {each["Name"]: each["Value"] for each in gauges}
+
+
 def usages_of(agents: Sequence[AgentProcess], round_costs: Sequence[float]) -> list[Usage]:
     # First, because a server's metrics run self-checks, which start plugin workers on all servers.
     threads = [_process_of(each).num_threads() for each in agents]
@@ -47,8 +53,7 @@ def usages_of(agents: Sequence[AgentProcess], round_costs: Sequence[float]) -> l
 
 def _usage_of(agent: AgentProcess, round_cost: float, threads: int) -> Usage:
     process = _process_of(agent)
-    gauges = agent.client.get("/v1/agent/metrics").json()["Gauges"]
-    (objects,) = (each["Value"] for each in gauges if each["Name"].endswith(".heap_objects"))
+    objects = gauges_of(agent)["consul.runtime.heap_objects"]
     memory = process.memory_info()
     return Usage(
         # Mapped files do not count: the kernel evicts their pages at will, which would hide a leak.
