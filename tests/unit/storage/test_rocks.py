@@ -554,11 +554,14 @@ store.replace(without_old(), store.stage(STAGED))
 put(store, (b"later", b"1"))
 put(store, (b"later", b"2"))
 """
+#: `replace` starts a compaction, which begins a new log at some moment. Without it, the later
+#: writes are always in the newest log.
+REPLACING_IN_ONE_LOG = "store._compactor.stop()" + REPLACING
 
 
 def test_a_power_failure_after_replacing_loses_only_later_writes(tmp_path: Path) -> None:
     """Added tables are durable, and so are all writes before them, whatever the logs lose."""
-    source = killed(tmp_path / "source", REPLACING)
+    source = killed(tmp_path / "source", REPLACING_IN_ONE_LOG)
     size = max(source.glob("*.log")).stat().st_size
     kept = set()
     for length in range(size, -1, -3):
@@ -574,7 +577,7 @@ def test_a_power_failure_after_replacing_loses_only_later_writes(tmp_path: Path)
 
 
 def test_a_log_that_was_synced_after_replacing_must_be_complete(tmp_path: Path) -> None:
-    killed(tmp_path, REPLACING + "store.sync()")
+    killed(tmp_path, REPLACING_IN_ONE_LOG + "store.sync()")
     log = max(tmp_path.glob("*.log"))
     intact = log.read_bytes()
     os.truncate(log, len(intact) - 5)
