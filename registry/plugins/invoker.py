@@ -387,8 +387,17 @@ class Invoker:
 
 def _close_coroutine_of(call: Call) -> None:
     """If the caller left before the call's coroutine began, Python would warn about it."""
-    if not call.cancelled() and call.exception() is None and inspect.iscoroutine(call.result()):
-        call.result().close()
+    if not call.cancelled() and call.exception() is None:
+        _close_if_not_begun(call.result())
+
+
+def _close_if_not_begun(value: object) -> None:
+    """Close a coroutine that has not begun, and the coroutines that it wraps."""
+    if inspect.iscoroutine(value) and inspect.getcoroutinestate(value) == inspect.CORO_CREATED:
+        arguments = list(inspect.getcoroutinelocals(value).values())
+        value.close()
+        for each in arguments:
+            _close_if_not_begun(each)
 
 
 def hidden(message: str) -> str:

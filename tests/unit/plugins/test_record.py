@@ -274,7 +274,10 @@ async def test_waiting_calls_end_when_the_breaker_opens(record: PluginRecord) ->
     assert_in_time(time.monotonic() - begin, 5, "the calls")
 
 
-async def test_a_coroutine_that_comes_too_late_is_closed(record: PluginRecord) -> None:
+@pytest.mark.parametrize("is_checked", [False, True], ids=["plain", "checked result"])
+async def test_a_coroutine_that_comes_too_late_is_closed(
+    record: PluginRecord, is_checked: bool
+) -> None:
     """Otherwise Python warns in the log that it was never awaited."""
     go_on = threading.Event()
     coroutine = asyncio.sleep(0)
@@ -283,8 +286,9 @@ async def test_a_coroutine_that_comes_too_late_is_closed(record: PluginRecord) -
         go_on.wait(60)
         return coroutine
 
+    function = returning(str, late) if is_checked else late
     async with asyncio.TaskGroup() as group:
-        call = group.create_task(record.invoker.call(HOOK, late, limit_s=None))
+        call = group.create_task(record.invoker.call(HOOK, function, limit_s=None))
         await until(lambda: record.invoker.threads.pool_of(HOOK).busy == 1)
         call.cancel()
     go_on.set()
