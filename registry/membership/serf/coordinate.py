@@ -87,7 +87,9 @@ class CoordinateClient:
     def _median_rtt(self, node: str, rtt_s: float) -> float:
         latest = self._latencies.setdefault(node, deque(maxlen=_LATENCY_FILTER_SIZE))
         latest.append(rtt_s)
-        return sorted(latest)[len(latest) // 2]
+        # Of two, Serf takes the higher. But noise only adds time, and in a large pool the third
+        # measurement comes minutes later.
+        return sorted(latest)[(len(latest) - 1) // 2]
 
     def _moved_by_spring(self, peer: Coordinate, rtt: float) -> Coordinate:
         own = self._own

@@ -68,6 +68,15 @@ def test_one_outlier_does_not_change_the_median() -> None:
     assert spiked.own == steady.own
 
 
+def test_a_delay_in_the_first_measurement_of_a_node_counts_only_once() -> None:
+    """Agents that start on busy hosts would otherwise move, and write, for a further round."""
+    own = client()
+    own.update("beta", at(0.005), 0.5)
+    delayed_s = own.own.raw_distance(at(0.005))
+    own.update("beta", at(0.005), 0.001)
+    assert own.own.raw_distance(at(0.005)) < delayed_s
+
+
 def test_an_uncertain_node_moves_more_than_a_certain_one() -> None:
     unsure = client()
     sure = client()
