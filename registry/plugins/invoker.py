@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from registry.errors import Overloaded, PluginError, RegistryError
-from registry.plugins.results import WrongResult, is_async
+from registry.plugins.results import WrongResult, close_coroutine, is_async
 from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
 from registry.plugins.workers import WORKERS_MAX, Call, WorkerPool
 from registry.runtime import start_state
@@ -387,17 +387,8 @@ class Invoker:
 
 def _close_coroutine_of(call: Call) -> None:
     """If the caller left before the call's coroutine began, Python would warn about it."""
-    if not call.cancelled() and call.exception() is None:
-        _close_if_not_begun(call.result())
-
-
-def _close_if_not_begun(value: object) -> None:
-    """Close a coroutine that has not begun, and the coroutines that it wraps."""
-    if inspect.iscoroutine(value) and inspect.getcoroutinestate(value) == inspect.CORO_CREATED:
-        arguments = list(inspect.getcoroutinelocals(value).values())
-        value.close()
-        for each in arguments:
-            _close_if_not_begun(each)
+    if not call.cancelled() and call.exception() is None and inspect.iscoroutine(call.result()):
+        close_coroutine(call.result())
 
 
 def hidden(message: str) -> str:

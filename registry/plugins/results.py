@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from types import CoroutineType
 from typing import Any
 
 import msgspec
@@ -35,17 +36,25 @@ def converting(
     That belongs in the plugin's thread, because reading a generator or a mapping may run its code.
     """
 
-    async def awaited(result: Awaitable[object]) -> object:
-        return convert(await result)
-
     async def call_async(*arguments: object) -> object:
-        return await awaited(function(*arguments))
+        return await _converted(convert, function(*arguments))
 
     def call(*arguments: object) -> object:
         result = function(*arguments)
-        return awaited(result) if inspect.iscoroutine(result) else convert(result)
+        return _converted(convert, result) if inspect.iscoroutine(result) else convert(result)
 
     return call_async if is_async(function) else call
+
+
+async def _converted(convert: Callable[[object], object], result: Awaitable[object]) -> object:
+    return convert(await result)
+
+
+def close_coroutine(coroutine: CoroutineType[Any, Any, Any]) -> None:
+    """Close a coroutine. If it is a wrapper of `converting`, close the plugin's too."""
+    if coroutine.cr_code is _converted.__code__ and coroutine.cr_frame is not None:
+        close_coroutine(coroutine.cr_frame.f_locals["result"])
+    coroutine.close()
 
 
 def checked(result: object, kind: Any) -> Any:

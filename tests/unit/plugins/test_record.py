@@ -280,7 +280,8 @@ async def test_a_coroutine_that_comes_too_late_is_closed(
 ) -> None:
     """Otherwise Python warns in the log that it was never awaited."""
     go_on = threading.Event()
-    coroutine = asyncio.sleep(0)
+    still_needed = asyncio.sleep(0)
+    coroutine = asyncio.sleep(0, still_needed)
 
     def late() -> object:
         go_on.wait(60)
@@ -293,6 +294,7 @@ async def test_a_coroutine_that_comes_too_late_is_closed(
         call.cancel()
     go_on.set()
     await until(lambda: inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED)
+    await still_needed
 
 
 def test_the_texts_in_a_named_tuple_are_escaped() -> None:
