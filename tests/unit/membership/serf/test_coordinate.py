@@ -77,6 +77,13 @@ def test_a_delay_in_the_first_measurement_of_a_node_counts_only_once() -> None:
     assert own.own.raw_distance(at(0.005)) < delayed_s
 
 
+def test_two_slow_measurements_in_a_row_are_followed() -> None:
+    own = client()
+    for rtt in (0.01, 0.01, 0.01, 0.5, 0.5):
+        own.update("beta", at(0.005), rtt)
+    assert own.own.raw_distance(at(0.005)) > 0.03
+
+
 def test_an_uncertain_node_moves_more_than_a_certain_one() -> None:
     unsure = client()
     sure = client()
