@@ -164,7 +164,7 @@ def test_usage_levels_off_under_churn(tmp_path: Path) -> None:
 
 
 @pytest.mark.campaign
-@pytest.mark.timeout(size(600, 3600))
+@pytest.mark.timeout(2 * FAST_SAMPLES * FAST_ROUNDS_PER_SAMPLE * FAST_ROUND_S + 300)
 def test_memory_ends_with_the_default_limits(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, servers=1, clients=1, config={"acl": churn.ACL}) as cluster:
         server, client = cluster.agents
