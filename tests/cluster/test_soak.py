@@ -171,7 +171,7 @@ def test_memory_ends_with_the_default_limits(tmp_path: Path) -> None:
         wait_until(lambda: len(client.client.get("/v1/catalog/nodes").json()) == 2, "all nodes")
         callers = [server, server, server, client]
         print(f"\njobs, the server's resident MiB, then {'/'.join(Usage._fields)} of both agents")
-        rows, resident_mib, rounds = [], [], 0
+        rows, resident_mib, gauges, rounds = [], [], [], 0
         began_s = time.monotonic()
         for _ in range(FAST_SAMPLES):
             for _ in range(FAST_ROUNDS_PER_SAMPLE):
@@ -181,14 +181,16 @@ def test_memory_ends_with_the_default_limits(tmp_path: Path) -> None:
                 time.sleep(max(0, next_round_s - time.monotonic()))
             rows.append(usages_of(cluster.agents, [0, 0]))
             resident_mib.append(memory_mib_of(server))
+            gauges.append(gauges_of(server))
             print(f"{rounds * len(callers):6} {resident_mib[-1]:.0f}", *cells(rows[-1]), flush=True)
-        gauges = gauges_of(server)
     samples = dict(zip(("server", "client"), zip(*rows, strict=True), strict=True))
     save("default-limits", samples, FAST_PANELS, (time.monotonic() - began_s) / 60)
-    print(f"at most {max(resident_mib):.0f} MiB", {name: gauges[name] for name in CACHE_BYTES})
+    # The highest sample counts, because an agent may empty its response cache at any time.
+    filled = {name: max(each[name] for each in gauges) for name in CACHE_BYTES}
+    print(f"at most {max(resident_mib):.0f} MiB", filled)
     assert max(resident_mib) < PLANNED_MEMORY_MIB
     if SCALE >= 1:
-        assert all(gauges[name] > 0.4 * limit for name, limit in CACHE_BYTES.items())
+        assert all(filled[name] > 0.4 * limit for name, limit in CACHE_BYTES.items())
         # With these limits, objects and the disk swing between full collections and compactions,
         # by far more than a leak would add. The run with small limits judges them.
         assert growth(samples["server"]).keys() <= {"objects", "disk_mib"}
