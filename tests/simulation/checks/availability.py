@@ -82,6 +82,7 @@ class Availability(Check):
                     group.create_task(self._write(longest[look // 8 % len(longest)]))
 
     async def _write(self, server: Agent) -> None:
+        self.cluster.http.drop_half_open(server)
         reply = await self.cluster.http(server, "PUT", "/v1/kv/availability")
         self._last_reply = f"{server.name} answers {reply.status} {reply.body!r}"
         if reply.status == 200:

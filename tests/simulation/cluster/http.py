@@ -90,6 +90,14 @@ class HttpClient:
         agent.scheduler.note(f"http {reply.status}", detail)
         return reply
 
+    def drop_half_open(self, agent: Host) -> None:
+        """Forget the idle connections that a power cut of `agent` has left open.
+
+        Each of them would fail one request, however well the restarted agent works.
+        """
+        idle = self._idle[agent.ip]
+        idle[:] = [each for each in idle if not each.transport.is_half_open()]
+
     def close(self) -> None:
         for connections in self._idle.values():
             for connection in connections:

@@ -149,6 +149,10 @@ class Stream(asyncio.Transport):
         elif not self._protocol.eof_received():
             self.close()
 
+    def is_half_open(self) -> bool:
+        """Whether the peer's process has ended, and this side has not learned it."""
+        return not self.peer._process.is_alive and not self.is_closing()
+
     def has_input_ended(self) -> bool:
         return any(isinstance(each, _Flag) for each in self._received)
 

@@ -145,9 +145,7 @@ class Ledger:
             on_all = {key for key, count in pool["Keys"].items() if count == pool["NumNodes"]}
             found[f"gossip keys, WAN={pool['WAN']}"] = self._gossip_keys - on_all
         for machine in self._fleet.machines:
-            ids = set(
-                re.findall(r"Node ID: '(.{36})'", machine.console.read_text(errors="replace"))
-            )
+            ids = _lasting_ids(machine, is_server=machine in self._fleet.servers)
             found[f"identity of {machine.name}"] = ids if len(ids) != 1 else None
         return {what: lost for what, lost in found.items() if lost}
 
@@ -164,3 +162,15 @@ class Ledger:
 
         self._fleet.wait(answers_now, f"{path} from {machine.name}")
         return answers[0].json()
+
+
+def _lasting_ids(machine: Machine, *, is_server: bool) -> set[str]:
+    """Return the node ids that the machine's agent has printed, from the first that must last.
+
+    A client agent stores its id before it prints it. A blank server stores it a moment later, but
+    before any other agent can learn it, so a cut in between harmlessly gives it another id.
+    """
+    starts = machine.console.read_text(errors="replace").split("Node ID: '")[1:]
+    if is_server:
+        starts = list(itertools.dropwhile(lambda log: "gossip is up" not in log, starts))
+    return {found[1] for log in starts if (found := re.match("(.{36})'", log))}
