@@ -348,18 +348,23 @@ async def test_a_server_with_its_own_cluster_does_not_harm_another(
     running = cluster.tasks[lost.name] = cluster.group.create_task(alone.server.run())
     attach(alone.server, FakePool(alone.member))
     await until(lambda: alone.driver.is_leader)
-    # Now the servers find each other, and each leader keeps the other side out.
+    # Now the servers find each other. Each leader keeps the other side out, unless its question
+    # about the other's cluster fails. It then adds a learner, which must do no harm either.
     attach(alone.server, cluster.pool)
     cluster.pool.listeners.append(alone.server)
     cluster.pool.tell(alone.member)
-    refusals = [f"because {each.name} has the data of another" for each in (alone, leader)]
-    await until(lambda: all(each in caplog.text for each in refusals))
+
+    def has_judged(judge: Machine, other: Machine) -> bool:
+        refusal = f"because {other.name} has the data of another"
+        return refusal in caplog.text or other.id in judge.roles()
+
+    await until(lambda: has_judged(leader, alone) and has_judged(alone, leader))
     for number in range(20):
         await leader.server.write(KvSet(key=b"k", value=b"%d" % number))
         await asyncio.sleep(0.05)
     assert (leader.driver.is_leader, leader.driver.term) == (True, term)
-    assert alone.id not in leader.roles()
-    assert leader.id not in alone.roles()
+    assert leader.roles().get(alone.id) is not VotingRole.VOTER
+    assert alone.roles().get(leader.id) is not VotingRole.VOTER
     assert not running.done()
 
 
