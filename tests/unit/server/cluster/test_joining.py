@@ -21,7 +21,7 @@ from registry.raft.messages import VotingRole
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.settings import RaftSettings
-from registry.server.cluster import autopilot
+from registry.server.cluster import autopilot, peer_verifier
 from registry.server.cluster.autopilot import DEFAULT_SETTINGS
 from registry.server.peers.network import ServerNetwork
 from registry.server.server import Server
@@ -333,6 +333,25 @@ async def test_a_wiped_server_cannot_help_a_server_that_lacks_the_latest_writes(
     await until(lambda: a.roles().get(c.id) is VotingRole.VOTER and len(a.roles()) == 3)
     leader = await cluster.leader()
     assert (await leader.server.read(KvGet(key=b"k"), ReadOptions())).value.value == b"v"
+
+
+async def test_the_leaders_of_two_clusters_keep_each_other_out(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A leader admits a server whose answer comes too late, which a busy machine could cause.
+    monkeypatch.setattr(peer_verifier, "ANSWER_S", 30)
+    leader = await cluster.leader()
+    alone = Machine("d", free_ports(1)[0], SharedPool(), expect=1)
+    cluster.tasks[alone.name] = cluster.group.create_task(alone.server.run())
+    attach(alone.server, FakePool(alone.member))
+    await until(lambda: alone.driver.is_leader)
+    attach(alone.server, cluster.pool)
+    cluster.pool.listeners.append(alone.server)
+    cluster.pool.tell(alone.member)
+    refusals = [f"because {each.name} has the data of another" for each in (alone, leader)]
+    await until(lambda: all(each in caplog.text for each in refusals))
+    assert alone.id not in leader.roles()
+    assert leader.id not in alone.roles()
 
 
 async def test_a_server_with_its_own_cluster_does_not_harm_another(
