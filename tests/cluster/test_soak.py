@@ -4,8 +4,8 @@ In the first, memory, disk and the CPU time of a round level off under churn wit
 It lasts 30 minutes. Its short form ends before the limits are reached, so it checks only
 descriptors and threads: it notices a leak of one per round.
 
-The second has the same churn, but much faster and with the default limits. It shows in 50 minutes
-where a server's memory ends.
+The second has the same churn, but much faster and with the default limits. It shows where a
+server's memory ends. It lasts 50 minutes, or longer on a machine that cannot keep its pace.
 
 The third is two hours of ordinary use (`support/soak/ordinary`). It needs whatever `make archive`
 and the campaign `libraries` need.
@@ -71,6 +71,8 @@ FAST_ROUND_S = 1 / 3
 FAST_PANELS = (*CHURN_PANELS[:3], ("descriptors", "File descriptors", 1))
 #: The gauges of two caches, and their default limits. A run that fills neither shows no end.
 CACHE_BYTES = {"consul.views.bytes": 128 << 20, "consul.http.cache.bytes": 32 << 20}
+#: With full caches, a level server's memory swings by 7 MiB between two full collections.
+FAST_GROWTH_MIB = 8
 
 ORDINARY_S = size(600, 7200)
 #: A shorter run has less time between its events, so that it still has each of them.
@@ -193,7 +195,9 @@ def test_memory_ends_with_the_default_limits(tmp_path: Path) -> None:
         assert all(filled[name] > 0.4 * limit for name, limit in CACHE_BYTES.items())
         # With these limits, objects and the disk swing between full collections and compactions,
         # by far more than a leak would add. The run with small limits judges them.
-        assert growth(samples["server"]).keys() <= {"objects", "disk_mib"}
+        grown = growth(samples["server"])
+        assert grown.pop("memory_mib", 0) < FAST_GROWTH_MIB
+        assert grown.keys() <= {"objects", "disk_mib"}
 
 
 def test_a_leak_is_growth_but_a_filling_cache_is_not() -> None:
