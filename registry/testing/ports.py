@@ -19,8 +19,9 @@ from pathlib import Path
 from typing import TextIO
 
 #: The ports for tests. They lie below the kernel's ephemeral range, so that no outgoing connection
-#: takes a port before the agent binds it.
-PORTS = range(10_000, 32_000)
+#: takes a port before the agent binds it, and above 10080, the highest port that browsers and
+#: Node.js refuse (https://fetch.spec.whatwg.org/#port-blocking).
+PORTS = range(10_100, 32_000)
 
 _TAKEN = (errno.EADDRINUSE, errno.EACCES)
 

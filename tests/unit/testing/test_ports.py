@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from registry.testing import ports
-from registry.testing.ports import free_ports
+from registry.testing.ports import PORTS, free_ports
 
 
 @pytest.fixture(autouse=True)
@@ -62,6 +62,10 @@ def test_ports_start_again_after_the_last_one(
     assert free_ports(2) == some
     with pytest.raises(OSError, match=r"no 500 free ports of 127\.0\.0\.1"):
         free_ports(500)
+
+
+def test_the_real_range_lacks_the_port_that_browsers_refuse() -> None:
+    assert 10_080 not in PORTS
 
 
 def test_an_address_of_another_host_raises() -> None:
