@@ -126,3 +126,17 @@ async def test_the_log_says_why_a_server_is_kept_out(caplog: pytest.LogCaptureFi
     async with server("id-b") as address, asking() as verifier:
         verifier.change_error(AddLearner(id="id-c", address=address, based_on=1))
         await until(lambda: "kept out, because another server answers" in caplog.text)
+
+
+@pytest.mark.parametrize(("cluster_id", "is_kept_out"), [("theirs", True), ("ours", False)])
+async def test_a_server_with_the_data_of_another_cluster_is_kept_out(
+    cluster_id: str, is_kept_out: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with server("id-b") as address, asking() as verifier:
+        peers = (Peer("id-b", address, VotingRole.VOTER),)
+        answer = PeersAnswer("id-b", cluster_id, is_blank=False, peers=peers, candidates=())
+        verifier.ask = AsyncMock(return_value=answer)
+        change = AddLearner(id="id-b", address=address, based_on=1)
+        refusal = "has the data of another cluster"
+        await until(lambda: not verifier.change_error(change) or refusal in caplog.text)
+        assert bool(verifier.change_error(change)) == is_kept_out
