@@ -1,12 +1,13 @@
 # Everything a newcomer needs: `make run` starts the demo, `make test` the tests.
-# Only Python 3.11+ and make are expected; all else goes into a virtual environment.
+# Only make and some Python 3 are expected; all else goes into a virtual environment.
 
-# The Python of the environment. If this is empty, make looks for a suitable one.
+# The Python of the environment. If this is empty, make finds or fetches that of .python-version.
 PYTHON ?=
 # uv installs the packages if it is on the path. With `UV=`, pip does.
 UV ?= $(shell command -v uv)
 VENV ?= .venv
 BIN := $(VENV)/bin
+PYTHON_VERSION := $(shell cat .python-version)
 # With flags here, `make run` starts only an agent, with exactly these flags.
 RUN_ARGS ?=
 # Tests with real agents mostly wait, so there are more workers than the two cores that we assume.
@@ -24,16 +25,8 @@ WITH =
 # Starts a command that gets a core only while nothing else wants it.
 WHEN_IDLE = $(shell chrt --idle 0 true 2>/dev/null && echo chrt --idle 0 || echo nice -n 19)
 
-# Quick tests of what each dependency provides: HTTP, storage, formats, checks.
-LOWEST_TESTS ?= $(addprefix tests/unit/, features/dns agent/checks/test_probes.py agent/local/test_persistence.py \
-	config/test_reload_plan.py cli/test_container.py http/endpoints/test_agent_local.py \
-	http/test_connections.py http/test_uvicorn.py features/appconfig/documents/test_schemas.py \
-	features/appconfig/documents/test_writing.py \
-	http/test_filter.py membership/swim/test_crypto.py membership/swim/test_wire.py \
-	plugins/test_collection.py features/jwt state/test_regexp.py storage/test_rocks.py)
-
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-slow test-alone test-simulated test-lowest campaign constraints \
+.PHONY: help run test test-all test-slow test-alone test-simulated campaign constraints \
 	check lint types layers format clean ui ui-types ui-fresh screenshots bench docs docs-serve dist \
 	archive coverage FORCE
 
@@ -51,12 +44,10 @@ $(ENVIRONMENT): FORCE
 # Our own plugins. They share the environment's setuptools: one for each would take half a minute.
 PLUGINS := $(wildcard plugins/*/pyproject.toml)
 EDITABLE_PLUGINS := --no-build-isolation $(addprefix --editable ,$(dir $(PLUGINS)))
-install_into = $(if $(UV),"$(UV)" pip install --python $(1)/python,\
-	$(1)/python -m pip install --disable-pip-version-check) --quiet
-INSTALL := $(call install_into,$(BIN)) --constraint constraints.txt
+INSTALL := $(if $(UV),"$(UV)" pip install --python $(BIN)/python,\
+	$(BIN)/python -m pip install --disable-pip-version-check) --quiet --constraint constraints.txt
 # Ends an installation. With this list, the script above notices that a package has gone.
-INSTALLED = ls $$($(BIN)/python -c 'import sys; print("$(VENV)/lib/python3.%d" % sys.version_info[1])')/site-packages \
-	| grep 'dist-info$$' >$(VENV)/.packages && touch $@
+INSTALLED = ls $(VENV)/lib/python$(PYTHON_VERSION)/site-packages | grep 'dist-info$$' >$(VENV)/.packages && touch $@
 
 # setuptools warns at every editable installation, only to say that it is one.
 EDITABLE := PYTHONWARNINGS='ignore:Editable installation'
@@ -68,8 +59,6 @@ $(VENV)/.run: pyproject.toml $(wildcard registry/version.py) $(PLUGINS) constrai
 	@$(INSTALLED)
 
 $(VENV)/.test: $(VENV)/.run
-	@$(BIN)/python -c 'import sys; sys.exit(sys.version_info >= (3, 15))' || { echo "The tests need RocksDB," \
-		"and so Python 3.11 to 3.14: install one with your package manager or \`uv python install 3.14\`" >&2; exit 1; }
 	@echo "Installing the tools for the tests into $(VENV), once."
 	@$(EDITABLE) $(INSTALL) --editable '.[test,check]'
 	@$(INSTALLED)
@@ -88,16 +77,6 @@ $(VENV)/.test-all: $(VENV)/.test $(VENV)/.docs
 	@echo "Installing the tools for the slow tests into $(VENV), once."
 	@$(EDITABLE) $(INSTALL) --editable '.[test-all]'
 	@$(INSTALLED)
-
-# An environment of its own, with the lowest version of each dependency.
-$(VENV)/lowest/.test: pyproject.toml | $(VENV)/.test
-	$(BIN)/python -m venv --clear $(if $(UV),--without-pip) $(VENV)/lowest
-	PYTHONPATH=tests $(BIN)/python -m tools.releases.requirements >$(VENV)/lowest/constraints.txt
-	$(EDITABLE) $(call install_into,$(VENV)/lowest/bin) \
-		--constraint $(VENV)/lowest/constraints.txt \
-		--editable '.[grpc]' packaging pytest pytest-asyncio pytest-timeout pytest-xdist \
-		hypothesis pyyaml
-	@touch $@
 
 run: $(VENV)/.run  ## start the demo: an agent with config.d, and the example shop (stop it with Ctrl-C)
 	@exec $(if $(RUN_ARGS),$(BIN)/registry agent $(RUN_ARGS),$(BIN)/python examples/shop/run.py)
@@ -150,13 +129,12 @@ test-simulated: $(VENV)/.test-all
 campaign: $(VENV)/.test$(if $(filter libraries,$(NAME)),-libraries)  ## a long randomized test, with new seeds: NAME=crash SCALE=0.1; without NAME, the list
 	@PYTHONPATH=tests $(BIN)/python -m support.runs.campaigns '$(NAME)' '$(SCALE)' $(ARGS)
 
-test-lowest: $(VENV)/lowest/.test  ## a short part of the tests with the lowest versions that are allowed
-	$(VENV)/lowest/bin/python -m pytest $(PYTEST_ARGS) $(LOWEST_TESTS)
-
-constraints:  ## pin new dependencies, with uv; ARGS=--upgrade takes the newest of all; then run the tests
+constraints: $(ENVIRONMENT)  ## pin new dependencies, with uv; ARGS=--upgrade takes the newest of all; then run the tests
 	@[ -n "$(UV)" ] || { echo "This needs uv, which resolves for all platforms: pipx install uv" >&2; exit 1; }
-	"$(UV)" pip compile --quiet --universal --python-version 3.11 --all-extras --no-header --no-annotate \
+	"$(UV)" pip compile --quiet --universal --python-version $(PYTHON_VERSION) --all-extras --no-header --no-annotate \
 		--output-file constraints.txt $(ARGS) pyproject.toml $(PLUGINS)
+	$(INSTALL) packaging
+	PYTHONPATH=tests $(BIN)/python -m tools.releases.requirements
 
 check: lint types layers ui-types  ## linters, types and layer contracts
 
@@ -178,8 +156,8 @@ layers: $(VENV)/.test
 
 # npm writes this file last.
 UI_READY := registry/ui/node_modules/.package-lock.json
-NO_NODE := there is no Node.js 20.19 or newer with npm
-HAS_NODE = command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'
+NO_NODE := there is no Node.js 26 or newer with npm
+HAS_NODE = command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'
 
 $(UI_READY): registry/ui/package.json registry/ui/package-lock.json
 	@$(HAS_NODE) || { echo "$(NO_NODE), which builds the web UI" >&2; exit 1; }

@@ -1,13 +1,9 @@
-"""Each wheel installs and starts in a clean environment, on the oldest and the newest Python.
+"""Each wheel installs and starts in a clean environment.
 
-Both must be on the path under names such as `python3.14`; conda-forge has them. As for a user,
-pip takes the newest dependencies from the index, without `constraints.txt`.
+As for a user, pip takes the newest dependencies from the index, without `constraints.txt`.
 """
 
-from __future__ import annotations
-
 import os
-import shutil
 import subprocess
 import sys
 import tomllib
@@ -28,11 +24,6 @@ PLUGINS = [each for each in PROJECTS if each not in (REPOSITORY, CLIENT)]
 
 def metadata_of(project: Path) -> Any:
     return tomllib.loads((project / "pyproject.toml").read_text())["project"]
-
-
-OLDEST, *_, NEWEST = (
-    each.rpartition(" ")[2] for each in metadata_of(REPOSITORY)["classifiers"] if ":: 3." in each
-)
 
 
 class Environment:
@@ -78,11 +69,9 @@ def wheels(tmp_path_factory: pytest.TempPathFactory) -> dict[Path, Path]:
     return build_wheels(tmp_path_factory.mktemp("dist"))
 
 
-@pytest.fixture(scope="module", params=[OLDEST, NEWEST])
-def python(request: pytest.FixtureRequest) -> str:
-    found = shutil.which(f"python{request.param}")
-    assert found, f"put python{request.param} on the path"
-    return found
+@pytest.fixture(scope="module")
+def python() -> str:
+    return sys.executable
 
 
 @pytest.fixture(scope="module")

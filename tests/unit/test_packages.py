@@ -1,7 +1,5 @@
 """The names and requirements of the packages in this repository."""
 
-from __future__ import annotations
-
 import os
 import re
 import tomllib
@@ -13,19 +11,20 @@ from packaging.utils import canonicalize_name
 
 from registry import __version__
 from registry.plugins.discovery import OUR_PACKAGES
-from tools.releases.requirements import installed, lowest, of_extras, of_image, pinned
+from tools.releases.requirements import (
+    PROJECTS,
+    installed,
+    of_extras,
+    of_image,
+    pinned,
+    with_pinned_bounds,
+)
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 #: Our distribution. The distribution `registry`, named like our module and command, is another
 #: project.
 NAME, FOREIGN = "registry-agent", "registry"
-
-PROJECTS = [
-    REPOSITORY / "pyproject.toml",
-    *sorted(REPOSITORY.glob("plugins/*/pyproject.toml")),
-    REPOSITORY / "registry/cli/plugin_template/pyproject.toml.tmpl",
-]
 
 #: Files that may install a package, or query an installed one.
 _TOLD = ("*.md", "*.tmpl", "*.txt", "*.toml", "*.yml", "*.py", "Dockerfile*", "Makefile", "run")
@@ -102,11 +101,16 @@ def test_uv_sync_installs_every_plugin_from_its_folder() -> None:
     assert project["tool"]["uv"]["sources"] == {name: {"workspace": True} for name in plugins}
 
 
-def test_the_lowest_versions() -> None:
-    found = list(lowest(["a>=1.5", "b-c>=0.20; sys_platform != 'win32'"]))
-    assert found == ["a==1.5", "b-c==0.20; sys_platform != 'win32'"]
-    with pytest.raises(ValueError, match="a has no lower bound"):
-        list(lowest(["a"]))
+@pytest.mark.parametrize("project", PROJECTS, ids=lambda path: path.parent.name)
+def test_each_lower_bound_is_the_tested_version(project):
+    text = project.read_text("utf-8")
+    assert text == with_pinned_bounds(text), "run `make constraints`"
+
+
+def test_an_older_lower_bound_is_raised():
+    pin = next(each for each in pinned() if each.startswith("pluggy=="))
+    raised = with_pinned_bounds('["Pluggy[a]>=0.1,<9", "unknown>=1"]')
+    assert raised == f'["Pluggy[a]>={pin.removeprefix("pluggy==")},<9", "unknown>=1"]'
 
 
 def test_the_image_leaves_out_the_packages_that_are_no_plugins() -> None:

@@ -1,10 +1,8 @@
-"""Lists of exact versions: the lowest supported ones, and the ones that the tests use.
+"""The requirements of our packages, and the exact versions that the tests use.
 
-`python -m tools.releases.requirements` prints the lowest ones for `make test-lowest`: each `>=` of
-pyproject.toml becomes `==`. Everything else is installed with the versions in `constraints.txt`.
+`python -m tools.releases.requirements` sets each lower bound to its version in `constraints.txt`.
+`make constraints` runs it, so that no package promises a version that the tests never see.
 """
-
-from __future__ import annotations
 
 import re
 import tomllib
@@ -18,14 +16,24 @@ from packaging.utils import canonicalize_name
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 
+PROJECTS = [
+    REPOSITORY / "pyproject.toml",
+    *sorted(REPOSITORY.glob("plugins/*/pyproject.toml")),
+    REPOSITORY / "registry/cli/plugin_template/pyproject.toml.tmpl",
+]
 
-def lowest(dependencies: Iterable[str]) -> Iterator[str]:
-    """Return each dependency at its lower bound. Raises `ValueError` if one has none."""
-    for text in dependencies:
-        exact, count = re.subn(">=", "==", text, count=1)
-        if not count:
-            raise ValueError(f"{text} has no lower bound")
-        yield exact
+_LOWER_BOUND = re.compile(r'"([\w.-]+)(\[[\w,-]+\])?>=[\w.]+')
+
+
+def with_pinned_bounds(project: str) -> str:
+    """Return the text of a `pyproject.toml` with the pinned versions as its lower bounds."""
+    versions = dict(each.split("==") for each in pinned())
+
+    def raised(found: re.Match[str]) -> str:
+        version = versions.get(canonicalize_name(found[1]))
+        return f'"{found[1]}{found[2] or ""}>={version}' if version else found[0]
+
+    return _LOWER_BOUND.sub(raised, project)
 
 
 def installed(dependencies: Iterable[str]) -> Iterator[str]:
@@ -76,4 +84,5 @@ def _project(path: Path) -> Any:
 
 
 if __name__ == "__main__":
-    print("\n".join(lowest(of_registry())))
+    for project in PROJECTS:
+        project.write_text(with_pinned_bounds(project.read_text("utf-8")), "utf-8")
