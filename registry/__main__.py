@@ -65,7 +65,7 @@ def main() -> int:
     return run()
 
 
-def _report_unraisable(error: "sys.UnraisableHookArgs") -> None:
+def _report_unraisable(error: sys.UnraisableHookArgs) -> None:
     """Report the error of a finalizer, unless a file object misses an attribute.
 
     Ctrl-C can interrupt a constructor, such as that of an HTTP response. The finalizer of the

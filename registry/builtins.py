@@ -5,12 +5,9 @@ Every agent has them. They are registered through the same hooks as installed pl
 `registry.app` passes `load()` to `Plugins.load`. No lower layer imports this module.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 from registry.agent.checks.builtin import CHECK_TYPES
 from registry.agent.watches.handlers import builtin_watch_handlers
@@ -29,9 +26,6 @@ from registry.server.secrets.key_file import unwrap, wrap
 from registry.state.extensions import state_hook
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Store
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: The folders of `registry.features`, in the order in which they contribute.
 FEATURES: list[str] = [
@@ -60,7 +54,9 @@ def load() -> dict[str, object]:
     return {BUILTIN: sys.modules[__name__], **features}
 
 
-def from_all_features(hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs) -> list[R]:
+def from_all_features[**P, R](
+    hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs
+) -> list[R]:
     """Call a hook in every built-in feature, even in features that the configuration disables."""
     functions = (each for plugin in load().values() for each in hook.functions_in(plugin))
     return [function(*args, **kwargs) for function in functions]

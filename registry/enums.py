@@ -5,15 +5,11 @@ A set that stays inside one process is a plain `Literal`. A set that is stored o
 This module has the sets that many layers share; the others are beside their records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, TypeGuard, TypeVar
-
-_Word = TypeVar("_Word", bound=str)
+from typing import TYPE_CHECKING, Literal, TypeGuard
 
 if TYPE_CHECKING:
-    OpenEnum: TypeAlias = Annotated[_Word, "decoded as any string"]
+    type OpenEnum[Word: str] = Word
 else:
 
     class OpenEnum:
@@ -23,7 +19,7 @@ else:
             return str
 
 
-def is_one_of(text: str, words: Collection[_Word]) -> TypeGuard[_Word]:
+def is_one_of[Word: str](text: str, words: Collection[Word]) -> TypeGuard[Word]:
     """Like `text in words`, and tells mypy that the text has the type of the words."""
     return text in words
 

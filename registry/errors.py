@@ -4,10 +4,8 @@ Errors have fields; the message is made from them and names the remedy. Exceptio
 libraries are translated where they enter. The HTTP API maps errors to statuses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, override
 
 from registry.enums import Access, RefusalKind, Resource
 from registry.redaction import redact_urls
@@ -525,6 +523,7 @@ class ConfigErrors(ConfigError):
         super().__init__("; ".join(map(str, errors)))
 
     @property
+    @override
     def errors(self) -> Sequence[ConfigError]:
         return self._errors
 

@@ -32,8 +32,6 @@ taken effect. A route that does not catch them answers as the HTTP API would.
 raises `Overloaded`. Blocking reads have a separate limit: 16,384 for all plugins together.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import (
@@ -49,7 +47,7 @@ from collections.abc import (
 )
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 import msgspec
 
@@ -195,7 +193,6 @@ __all__ = [
     "task_group",
 ]
 
-T = TypeVar("T")
 
 #: How current a read must be, for `Api.using`.
 Consistency = Literal["default", "stale", "consistent", "cached"]
@@ -247,7 +244,7 @@ class Permissions(Protocol):
         ...
 
 
-class Result(msgspec.Struct, Generic[T], frozen=True):
+class Result[T](msgspec.Struct, frozen=True):
     """The value of a read, with what the HTTP API sends as headers."""
 
     value: T
@@ -257,7 +254,7 @@ class Result(msgspec.Struct, Generic[T], frozen=True):
     filtered: Filtered = Filtered.NO  # whether ACLs have hidden part of the value
 
 
-class Read(Generic[T]):
+class Read[T]:
     """A read that has not run yet. Await it for its value, or `fetch` or `watch` it."""
 
     def __init__(self, run: Callable[[int, float], Awaitable[Result[T]]]) -> None:
@@ -271,7 +268,7 @@ class Read(Generic[T]):
         """Return the value with its index. With `index`, wait up to `wait_s` for a higher one."""
         return await self._run(index, wait_s)
 
-    async def watch(self) -> AsyncGenerator[T, None]:
+    async def watch(self) -> AsyncGenerator[T]:
         """Yield the value now, and again whenever it differs. Quick changes may be merged.
 
         It retries while the servers are unavailable, and raises all other errors.
@@ -764,7 +761,7 @@ class Sessions(Protocol):
 class Snapshots(Protocol):
     """Snapshots of the replicated state, as `registry snapshot` saves and restores them."""
 
-    def save(self) -> AsyncGenerator[bytes, None]:
+    def save(self) -> AsyncGenerator[bytes]:
         """Yield a new snapshot file in parts. Use `contextlib.aclosing` to stop early."""
         ...
 

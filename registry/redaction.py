@@ -7,8 +7,6 @@ The catalog stores results of these functions (`registry.state.catalog.credentia
 the rules that it uses needs a new feature level.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container
 

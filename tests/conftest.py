@@ -1,7 +1,5 @@
 """Options and fixtures for all tests."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import gc

@@ -10,8 +10,6 @@ share that address, and only the client has the usual ports. Data is stored in `
 default a temporary directory. Ctrl-C stops all four agents.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import subprocess

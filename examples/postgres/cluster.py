@@ -9,8 +9,6 @@ macOS has only 127.0.0.1, so there the servers differ in their ports. Ctrl-C sto
 A start with the same `--data-dir` continues with the same data.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal
@@ -96,7 +94,7 @@ def is_ready(name: str, data_dir: Path) -> bool:
     try:
         node_id = (data_dir / name / "node-id").read_text().strip()
         nodes = client.get("/v1/catalog/service/consul", timeout=2).json()
-    except (RegistryError, FileNotFoundError):
+    except RegistryError, FileNotFoundError:
         return False
     return len(nodes) >= len(ADDRESSES) and any(node["ID"] == node_id for node in nodes)
 

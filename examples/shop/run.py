@@ -5,8 +5,6 @@
 README.md has the tour. Ctrl-C stops everything, and the agent's data is gone.
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import os

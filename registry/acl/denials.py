@@ -1,7 +1,5 @@
 """Says what a denied token lacks, in the words of today's Consul, which clients look for."""
 
-from __future__ import annotations
-
 from registry.errors import PermissionDenied
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.sizes.limits import shortened

@@ -1,9 +1,8 @@
 """Notices whether a token's rules have removed anything from a response."""
 
-from __future__ import annotations
-
 import enum
 import hashlib
+from typing import override
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import UNNAMED
@@ -51,30 +50,38 @@ class FilteringPermissions(Permissions):
         self.has_hidden = False
 
     @property
+    @override
     def observes(self) -> bool:
         return self._permissions.observes
 
     @property
+    @override
     def enforced(self) -> Permissions:
         return self._permissions.enforced
 
+    @override
     def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         if self._permissions.allows(resource, name, access):
             return True
         self.has_hidden |= access == "read" and resource not in UNNAMED
         return False
 
+    @override
     def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return self._permissions.allows_all(resource, access, prefix)
 
+    @override
     def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._permissions.would_allow(resource, name, access)
 
+    @override
     def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return self._permissions.hides_some(resource, prefix)
 
+    @override
     def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         return self._permissions.hides_all(resource, prefix)
 
+    @override
     def explain(self, permission: Permission) -> Decision:
         return self._permissions.explain(permission)

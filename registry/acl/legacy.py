@@ -1,7 +1,5 @@
 """Rewrites the rules of legacy tokens, in which each name is a prefix, in the current syntax."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -3,9 +3,8 @@
 Operators use it to test policies before enforcing them. `_is_always_enforced` has the exceptions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
+from typing import override
 
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import RecordingPermissions
@@ -28,19 +27,23 @@ class ObservingPermissions(RecordingPermissions):
         self._on_denial = on_denial
 
     @property
+    @override
     def observes(self) -> bool:
         return True
 
     @property
+    @override
     def enforced(self) -> Permissions:
         return self._enforced
 
+    @override
     def record(self, used: Iterable[Permission]) -> None:
         # `used` was checked elsewhere, and its denials were reported there. Do not report them
         # twice.
         quiet = ObservingPermissions(self._plain, self._on_use, lambda denial: None)
         RecordingPermissions.record(quiet, used)
 
+    @override
     def _passes(self, permission: Permission) -> bool:
         if self._plain.allows(*permission):
             return True
@@ -49,13 +52,16 @@ class ObservingPermissions(RecordingPermissions):
         self._on_denial(self.explain(permission))
         return True
 
+    @override
     def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         is_opened = not _is_always_enforced(resource, name, access)
         return is_opened or self._plain.would_allow(resource, name, access)
 
+    @override
     def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return False
 
+    @override
     def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         return False
 

@@ -16,11 +16,9 @@ Beside "read", "list" and "write", there are three derived accesses:
 - "read-all" needs read on every name of a resource. It is for callers that cannot filter.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, override
 
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
 from registry.characters import fold
@@ -273,9 +271,11 @@ class Permissions:
 class _AllPermissions(Permissions):
     __slots__ = ()
 
+    @override
     def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return True
 
+    @override
     def _decide(
         self, resource: Resource, name: str | bytes, access: Access
     ) -> tuple[bool, AclRule | None]:
@@ -291,18 +291,23 @@ class CommonPermissions(Permissions):
         super().__init__(accessor=first.accessor or second.accessor)
         self._parts = first, second
 
+    @override
     def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return all(part.allows(resource, name, access) for part in self._parts)
 
+    @override
     def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return all(part.allows_all(resource, access, prefix) for part in self._parts)
 
+    @override
     def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return all(part.would_allow(resource, name, access) for part in self._parts)
 
+    @override
     def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return any(part.hides_some(resource, prefix) for part in self._parts)
 
+    @override
     def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         """Whether one of the two parts hides all names below the prefix.
 
@@ -310,15 +315,18 @@ class CommonPermissions(Permissions):
         """
         return any(part.hides_all(resource, prefix) for part in self._parts)
 
+    @override
     def explain(self, permission: Permission) -> Decision:
         first, second = (part.explain(permission) for part in self._parts)
         return second if first.allowed else first
 
     @property
+    @override
     def observes(self) -> bool:
         return any(part.observes for part in self._parts)
 
     @property
+    @override
     def enforced(self) -> Permissions:
         if not self.observes:
             return self

@@ -1,7 +1,5 @@
 """Parses the rule texts of policies, in HCL or JSON. The error texts are part of the API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple

@@ -3,8 +3,6 @@
 Service and node identities use two of them. The permissions of each template are part of the API.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

@@ -4,11 +4,9 @@
 otherwise.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, override
 
 from registry.acl.permissions import ACCESSES, READ_ALL, Decision, Permission, Permissions
 from registry.acl.rules import NAMED, UNNAMED
@@ -72,6 +70,7 @@ class RecordingPermissions(Permissions):
         self._plain = plain
         self._on_use = on_use
 
+    @override
     def record(self, used: Iterable[Permission]) -> None:
         for resource, name, access in used:
             if access in ACCESSES.get(resource, ()):
@@ -79,6 +78,7 @@ class RecordingPermissions(Permissions):
             elif access == READ_ALL and resource in NAMED:
                 self.allows(resource, "", access)
 
+    @override
     def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
         permission = Permission(resource, "" if resource in UNNAMED else text, access)
@@ -90,12 +90,15 @@ class RecordingPermissions(Permissions):
     def _passes(self, permission: Permission) -> bool:
         return self._plain.allows(*permission)
 
+    @override
     def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._plain.would_allow(resource, name, access)
 
+    @override
     def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         """Return False for named resources, so that the caller checks and records each name."""
         return resource in UNNAMED and self.allows(resource, "", access)
 
+    @override
     def explain(self, permission: Permission) -> Decision:
         return self._plain.explain(permission)

@@ -1,7 +1,5 @@
 """Autopilot settings from the configuration. They apply until an operator sets others."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict, replace
 
 from registry.config.values import AgentConfig

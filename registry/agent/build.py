@@ -10,8 +10,6 @@ First come the `Resources`, then the role (`build_role`), then all other `AgentP
 role is imported only here, where it is chosen, because loading code is most of an agent's start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import (

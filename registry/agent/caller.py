@@ -6,10 +6,8 @@ All reads and writes of the front ends go through a caller, so that they carry i
     result = await caller.read(KvGet(key=b"a"), ReadOptions())
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Coroutine
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, override
 
 import msgspec
 from msgspec.structs import replace
@@ -21,8 +19,6 @@ from registry.agent.views.view import Views
 from registry.calls.base import Call
 from registry.errors import NoPath
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
-
-T = TypeVar("T")
 
 
 class Caller(msgspec.Struct, frozen=True, eq=False):
@@ -53,6 +49,7 @@ class Caller(msgspec.Struct, frozen=True, eq=False):
         token = token.encode("utf-8", "replace").decode() if config.acl.enabled else ""
         return cls(agent, token, config.datacenter, servers.backend, servers.views, accepts_stale)
 
+    @override
     def __repr__(self) -> str:
         return f"Caller(datacenter={self.datacenter!r})"  # the token is a secret
 
@@ -82,15 +79,15 @@ class Caller(msgspec.Struct, frozen=True, eq=False):
         """The source of `permissions`. None while access control is off."""
         return self.agent.acl.resolver
 
-    def read(self, query: Query[T], options: ReadOptions) -> Awaitable[ReadResult[T]]:
+    def read[T](self, query: Query[T], options: ReadOptions) -> Awaitable[ReadResult[T]]:
         """Ask a server for a query's result. `registry.agent.reading` can also use the views."""
         return self.views.own_changes.read(self.backend, query, options, self.token)
 
-    def write(self, command: Command[T]) -> Coroutine[Any, Any, T | Refused]:
+    def write[T](self, command: Command[T]) -> Coroutine[Any, Any, T | Refused]:
         """Return a command's result after it is committed and applied."""
         return self.backend.write(command, self.token)
 
-    def ask(self, call: Call[T]) -> Coroutine[Any, Any, T]:
+    def ask[T](self, call: Call[T]) -> Coroutine[Any, Any, T]:
         """Return a server's answer to a call."""
         return self.backend.ask(call, self.token)
 

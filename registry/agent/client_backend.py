@@ -20,8 +20,6 @@ Instead, the views' subscription notices the missing leader and moves these read
 (`needs_leader_status`, `move_stale_waits`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -29,7 +27,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, override
 
 from registry.agent.protocols import Backend
 from registry.agent.rate_limit import RateLimit
@@ -68,7 +66,6 @@ from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.agent.client")
 
-T = TypeVar("T")
 
 #: An agent changes its server after a random time in this range, in seconds.
 REBALANCE_S = (120.0, 180.0)
@@ -104,7 +101,8 @@ class _RelayedBackend(RemoteBackend):
         super().__init__(datacenter, client.ask)
         self._client = client
 
-    async def ask(self, call: Call[T], token: str = "") -> T:
+    @override
+    async def ask[T](self, call: Call[T], token: str = "") -> T:
         relay = partial(self._client.ask, last_server=[])
         return await RemoteBackend(self._datacenter, relay).ask(call, token)
 
@@ -241,11 +239,13 @@ class ClientBackend:
 
     # Backend
 
-    async def write(self, command: Command[T], token: str = "") -> T | Refused:
+    async def write[T](self, command: Command[T], token: str = "") -> T | Refused:
         self._count_leader_requests(1)
         return await self.ask(CommandCall(command=command), token)
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
+    async def read[T](
+        self, query: Query[T], options: ReadOptions, token: str = ""
+    ) -> ReadResult[T]:
         self._count_leader_requests(-1 if options.mode == "stale" or options.min_index else 1)
         result = await self.ask(QueryCall(query=query, options=options), token)
         self.highest_index = max(self.highest_index, result.index)
@@ -275,7 +275,7 @@ class ClientBackend:
 
     # Asking servers
 
-    async def ask(
+    async def ask[T](
         self, call: Call[T], token: str = "", *, last_server: list[str] | None = None
     ) -> T:
         """Send a call to a server, with retries, and return the answer.
@@ -355,7 +355,7 @@ class ClientBackend:
             self.server_failed(server)
             failed += 1
 
-    async def _unless_server_switched(self, server: str, answer: Awaitable[T]) -> T:
+    async def _unless_server_switched[T](self, server: str, answer: Awaitable[T]) -> T:
         waits = self._stale_waits.setdefault(server, {})
         try:
             async with asyncio.timeout(None) as wait:

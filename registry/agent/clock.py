@@ -4,8 +4,6 @@ Code that waits for time takes a `Clock`, so that tests can move time by hand (`
 and never sleep. Seconds are floats; `monotonic` has no fixed origin.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ with a subclass that imports them. The import has its own hook, apart from `Agen
 it is needed before the agent opens its ports, and by commands that run without an agent.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -108,7 +106,7 @@ def _is_imported(source: Path, own: Path) -> bool:
         return digests is not None and (
             not members.exists() or digests.get(MEMBERS_FILE) == digest_of(members.read_bytes())
         )
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return False  # the import will meet the same error and report it
 
 

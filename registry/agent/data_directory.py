@@ -4,8 +4,6 @@ Each agent first creates an empty file whose name has the number of the format, 
 So the format can be checked without opening the store, which would write to the directory.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -1,7 +1,5 @@
 """What a built-in feature can add to an agent."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -5,12 +5,10 @@ copied, so everything that holds it sees a reload. It has no token: to read or w
 state, take a `registry.agent.caller.Caller`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.acl.used_permissions import UsedPermissions
@@ -33,7 +31,6 @@ from registry.server.reading.cache_validator import CacheValidator
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
 
 #: Most warnings about registrations in a minute.
 WARNINGS_MAX = 20
@@ -154,7 +151,7 @@ class AgentFacade:
         for line in filter(self._warnings.allows, warning_lines(map(of_warning, warnings))):
             logger.warning("%s", line)
 
-    def part(self, kind: type[T]) -> T:
+    def part[T](self, kind: type[T]) -> T:
         """Return this agent's single instance of `kind`, which is created at the first call.
 
         A feature uses this to share an object between its routes and tasks.

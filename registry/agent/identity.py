@@ -5,8 +5,6 @@ its store, because its Raft votes and acknowledgements are tied to that id. The 
 only a copy for people and scripts.
 """
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 

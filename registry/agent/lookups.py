@@ -4,10 +4,7 @@ DNS answers `NAME.query.consul` in this way, and knows nothing of prepared queri
 lookups in `AgentExtension.lookups`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -15,8 +12,6 @@ from registry.agent.caller import Caller
 from registry.agent.reading import Found, read_cached, read_shared
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.catalog import InstanceHealth, Locality
-
-T = TypeVar("T")
 
 
 class LookupRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,6 +40,6 @@ class LookupResult(msgspec.Struct, frozen=True, kw_only=True):
 InstanceLookup = Callable[[Caller, LookupRequest, ReadOptions], Awaitable[LookupResult]]
 
 
-async def read_for_lookup(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
+async def read_for_lookup[T](caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
     """Read a query, from the cache if `options` allow stale data. Do not change the value."""
     return await (read_cached if options.mode == "stale" else read_shared)(caller, query, options)

@@ -4,8 +4,6 @@
 or of a listener ends the process (R-8). `registry.runtime.supervisor` restarts all other tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

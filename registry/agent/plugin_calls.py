@@ -5,8 +5,6 @@ for every call, and then answers only if its own handler needs the same one. So 
 choose a lesser right, and learns nothing about the handlers that it may not call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Literal

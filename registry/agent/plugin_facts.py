@@ -1,7 +1,5 @@
 """What plugins learn about their agent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

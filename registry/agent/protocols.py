@@ -1,10 +1,8 @@
 """The interfaces through which the parts of an agent reach servers, members and permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from registry.acl.permissions import Permissions
 from registry.calls.base import Call
@@ -15,8 +13,6 @@ from registry.values.encryption.fingerprints import Fingerprints
 from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member
 
-T = TypeVar("T")
-
 
 class Backend(Protocol):
     """Executes reads and writes of the replicated state, on this server or through RPC.
@@ -25,7 +21,7 @@ class Backend(Protocol):
     `PermissionDenied` or `TokenNotFound`.
     """
 
-    async def write(self, command: Command[T], token: str) -> T | Refused:
+    async def write[T](self, command: Command[T], token: str) -> T | Refused:
         """Return the command's result after it is committed and applied.
 
         A `Refused` is returned, not raised. Raises `NoLeader`, `Overloaded`, `TooLarge`,
@@ -33,7 +29,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
+    async def read[T](self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
         """Read with the requested consistency. Blocks until the index exceeds `options.min_index`.
 
         Raises `NoLeader`. Cancelling this call (the client disconnected) ends a blocking read at
@@ -41,7 +37,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def ask(self, call: Call[T], token: str) -> T:
+    async def ask[T](self, call: Call[T], token: str) -> T:
         """Return the answer of a server, or of the leader if only it can answer.
 
         Raises `NoLeader` if none answers, and the errors that the call's class documents.

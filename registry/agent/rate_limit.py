@@ -3,8 +3,6 @@
 Neither limit applies to a server's own tasks, to consensus or to gossip.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import NamedTuple

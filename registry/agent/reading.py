@@ -9,8 +9,6 @@ Front ends call `read`, or `read_shared` if they do not modify the result. HTTP 
     result = await read(Caller.of(agent, token), query, options, is_cached=True)
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import math
@@ -18,7 +16,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -32,7 +30,7 @@ from registry.agent.views.view import AGE_S_MIN, View, Views
 from registry.errors import TokenNotFound, Unavailable
 from registry.runtime.background import in_background
 from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
-from registry.state.base import LAG_S, DiscoveryQuery, Query, ReadOptions, ReadResult, Refused, T_co
+from registry.state.base import LAG_S, DiscoveryQuery, Query, ReadOptions, ReadResult, Refused
 from registry.state.kv import KvEntry, known_index
 from registry.state.machine import encode_query
 from registry.state.results import result_type
@@ -86,25 +84,25 @@ def route_of(
     return Route.SERVER
 
 
-class ViewAnswer(NamedTuple, Generic[T_co]):
+class ViewAnswer[T = object](NamedTuple):
     """The view whose result answers a read."""
 
-    view: View[T_co]
+    view: View[T]
     has_waited: bool
 
 
 #: The end of a route: a view's answer, a server's answer, or the options with which the read must
 #: still go to a server. Those have the wait time that is left.
-Outcome = ViewAnswer[T] | ReadResult[T] | ReadOptions
+type Outcome[T] = ViewAnswer[T] | ReadResult[T] | ReadOptions
 
 
-class Found(NamedTuple, Generic[T_co]):
-    result: ReadResult[T_co]
+class Found[T = Any](NamedTuple):
+    result: ReadResult[T]
     #: Tells whether bytes rendered from the result are still valid. None if a server has answered.
     source: FromView | None = None
 
 
-async def read(
+async def read[T](
     caller: Caller, query: Query[T], options: ReadOptions, *, is_cached: bool = False
 ) -> ReadResult[T]:
     """Return the result of a query, which blocks if `options.min_index` is set.
@@ -130,7 +128,7 @@ async def _copy(kind: type[Query], value: object) -> object:
     )
 
 
-async def read_shared(
+async def read_shared[T](
     caller: Caller, query: Query[T], options: ReadOptions, *, is_cached: bool = False
 ) -> Found[T]:
     """Like `read`, without a copy: other readers may have the same value, so do not change it."""
@@ -152,7 +150,7 @@ def route_for(caller: Caller, query: Query, options: ReadOptions, is_cached: boo
     )
 
 
-async def follow_route(
+async def follow_route[T](
     route: Route, caller: Caller, query: Query[T], options: ReadOptions
 ) -> Outcome[T]:
     """Do this agent's part of a read, including any wait on a view. Raises what a read raises."""
@@ -167,7 +165,7 @@ async def follow_route(
             return await _from_other_datacenter(caller, query, options)
 
 
-async def _ask_server(caller: Caller, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+async def _ask_server[T](caller: Caller, query: Query[T], options: ReadOptions) -> ReadResult[T]:
     if not _may_coalesce(query, options):
         return await caller.read(query, options)
     options = replace(options, min_index=0)
@@ -175,7 +173,9 @@ async def _ask_server(caller: Caller, query: Query[T], options: ReadOptions) -> 
     return await caller.views.calls.together(name, partial(caller.read, query, options))
 
 
-async def _wait_while_current(caller: Caller, query: Query[T], options: ReadOptions) -> Outcome[T]:
+async def _wait_while_current[T](
+    caller: Caller, query: Query[T], options: ReadOptions
+) -> Outcome[T]:
     """On a client agent, let a blocking read wait on a view while that view is current.
 
     Returns the view if it can answer, which it can only for a stale read without `max_stale`.
@@ -203,7 +203,7 @@ async def _wait_while_current(caller: Caller, query: Query[T], options: ReadOpti
     return wait.rest()
 
 
-async def wait_at_any_age(
+async def wait_at_any_age[T](
     views: Views, view: View[T], options: ReadOptions
 ) -> View[T] | ReadOptions:
     """Let a cached blocking read wait on `view`, even in an outage.
@@ -261,7 +261,7 @@ class _Wait:
         return replace(self._options, wait_ms=max(0, left_ms))
 
 
-async def _from_view(
+async def _from_view[T](
     caller: Caller, query: Query[T], options: ReadOptions, tries_leader: bool
 ) -> Outcome[T]:
     """Open the query's view, and wait on it. A server answers if the view cannot."""
@@ -287,7 +287,7 @@ async def _from_view(
     return ViewAnswer(found, has_waited) if isinstance(found, View) else found
 
 
-async def _in_place_of_leader(views: Views, query: Query[T], token: str) -> View[T]:
+async def _in_place_of_leader[T](views: Views, query: Query[T], token: str) -> View[T]:
     """Return the view with an age above 0, so that the client can tell who has answered."""
     view = await views.open(query, token)  # the token may have been revoked meanwhile
     if view.age_s:
@@ -295,7 +295,7 @@ async def _in_place_of_leader(views: Views, query: Query[T], token: str) -> View
     return View(views, query, token, replace(view.result, last_contact_ms=int(AGE_S_MIN * 1000)))
 
 
-async def _from_other_datacenter(
+async def _from_other_datacenter[T](
     caller: Caller, query: Query[T], options: ReadOptions
 ) -> Outcome[T]:
     """Answer a cached read of another datacenter. In an outage there, use the last result."""
@@ -314,7 +314,7 @@ async def _from_other_datacenter(
     return ViewAnswer(View(caller.views, query, caller.token, last), has_waited)
 
 
-async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
+async def _ask_leader[T](views: Views, view: View, asked: Awaitable[T]) -> T:
     """Await `asked`, a read from the leader. Raises `TimeoutError` if `view` should answer instead.
 
     There is no time limit while the view is current, because a slow leader may only be busy. Once
@@ -330,7 +330,7 @@ async def _ask_leader(views: Views, view: View, asked: Awaitable[T]) -> T:
     try:
         async with asyncio.timeout(limit_s):
             found = await asked
-    except (Unavailable, TimeoutError):
+    except Unavailable, TimeoutError:
         # Remember that the leader did not answer, unless the timeout fired far too late: then this
         # agent was frozen, and the leader may be fine.
         if time.monotonic() - began_s < limit_s + AGE_S_MIN:
@@ -351,7 +351,7 @@ def has_view(caller: Caller, query: Query) -> bool:
     return caller.views.peek(query, caller.token) is not None
 
 
-async def read_cached(caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
+async def read_cached[T](caller: Caller, query: Query[T], options: ReadOptions) -> Found[T]:
     """Like a cached `read_shared`, but uses `ResultCache` for a query that can have no view.
 
     That is a query for another datacenter, or one whose view was refused. Its last result is then
@@ -366,7 +366,7 @@ async def read_cached(caller: Caller, query: Query[T], options: ReadOptions) -> 
     return Found(with_age(result, age_s))
 
 
-async def fetch_or_cached(
+async def fetch_or_cached[T](
     caller: Caller, key: object, fetch: Callable[[], Awaitable[T]], options: ReadOptions
 ) -> tuple[T, float | None]:
     """Return the result of `fetch` and None, or a cached result and its age in seconds.
@@ -388,7 +388,7 @@ async def fetch_or_cached(
     )
 
 
-def with_age(result: ReadResult[T], age_s: float | None) -> ReadResult[T]:
+def with_age[T](result: ReadResult[T], age_s: float | None) -> ReadResult[T]:
     """Add the cache age to a result of `fetch_or_cached`, in the same fields that a view uses."""
     if age_s is None or age_s < AGE_S_MIN:
         return result
@@ -396,7 +396,7 @@ def with_age(result: ReadResult[T], age_s: float | None) -> ReadResult[T]:
     return replace(result, known_leader=False, last_contact_ms=age_ms)
 
 
-async def unless_outage(first: ReadResult, further: Awaitable[T]) -> T | None:
+async def unless_outage[T](first: ReadResult, further: Awaitable[T]) -> T | None:
     """Await the optional read `further`, which adds detail to the result `first`.
 
     If `first` shows an outage, wait only briefly, and return None without an answer.

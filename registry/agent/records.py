@@ -1,7 +1,5 @@
 """The records of the services and checks of this node. `local` owns them, `checks` runs them."""
 
-from __future__ import annotations
-
 import zlib
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The reasons why an agent currently refuses requests. `registry status` shows them."""
 
-from __future__ import annotations
-
 from registry.values.reporting.publisher import Publisher
 
 

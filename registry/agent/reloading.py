@@ -5,8 +5,6 @@ validating run in a thread; `registry.agent.files` decides what applies if a fil
 Source: compatibility.md, section 4.3.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,11 +1,8 @@
 """A small JSON file with optional hints that a stopping agent leaves for its next run."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -13,10 +10,8 @@ from registry.runtime.private_files import replace_private_file
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
 
-
-class RestartNote(Generic[T]):
+class RestartNote[T]:
     """One file of hints for the next run. Without a data directory it stores nothing."""
 
     def __init__(self, data_dir: Path | None, name: str, kind: type[T]) -> None:
@@ -31,7 +26,7 @@ class RestartNote(Generic[T]):
             value = msgspec.json.decode(self._path.read_bytes(), type=self._kind)
             if deletes:
                 self._path.unlink()
-        except (OSError, ValueError, msgspec.DecodeError):
+        except OSError, ValueError, msgspec.DecodeError:
             return None
         return value
 

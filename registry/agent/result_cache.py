@@ -4,8 +4,6 @@ No server pushes changes to this cache. Each reader says how old a result may be
 again if it is older. Source: "Simple Caching" in Consul's API documentation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math
@@ -13,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -22,8 +20,6 @@ from registry.agent.views.table import ViewKey, ViewTable
 from registry.errors import NoPath, Unavailable
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import task_group
-
-T = TypeVar("T")
 
 #: The memory of all results, as `ViewTable` estimates it: about 9 MiB of encoded results.
 BYTES_MAX: Final = 64 << 20
@@ -77,7 +73,7 @@ class ResultCache:
             finally:
                 self._tasks = None
 
-    async def recent(
+    async def recent[T](
         self,
         key: object,
         fetch: Callable[[], Awaitable[T]],
@@ -123,7 +119,7 @@ class ResultCache:
             self._tasks.create_task(finish())
         return self._deadlines_s.get(digest, deadline_s)
 
-    async def _none_without_path(
+    async def _none_without_path[T](
         self, digest: ViewKey, fetch: Callable[[], Awaitable[T]]
     ) -> T | None:
         try:
@@ -135,7 +131,7 @@ class ResultCache:
                     raise
             return None
 
-    async def get(
+    async def get[T](
         self,
         key: object,
         fetch: Callable[[], Awaitable[T]],

@@ -5,8 +5,6 @@ format. The file is written and read in parts, in the background. Large files ar
 meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io
@@ -19,7 +17,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from itertools import zip_longest
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, override
 
 import msgspec
 
@@ -90,6 +88,7 @@ class _Spool(tempfile.SpooledTemporaryFile[bytes]):
         super().__init__(_SPOOL_BYTES_MAX)
         self._data_dir = data_dir
 
+    @override
     def write(self, data: Any) -> int:
         if self._data_dir and self.tell() + len(data) > _SPOOL_BYTES_MAX:
             validate_room(Path(tempfile.gettempdir()), len(data), self._data_dir)
@@ -110,7 +109,7 @@ async def save_archive(
     *,
     is_urgent: bool = False,
     stale: bool = False,
-) -> ReadResult[AsyncGenerator[bytes, None]]:
+) -> ReadResult[AsyncGenerator[bytes]]:
     """Return the parts of a snapshot file of the leader's state.
 
     With `stale`, a server's own state is used if no leader answers within the hold time.
@@ -145,8 +144,8 @@ async def save_archive(
             unclaimed.pop().close()
 
 
-def _parts_of(file: IO[bytes]) -> AsyncGenerator[bytes, None]:
-    async def read() -> AsyncGenerator[bytes, None]:
+def _parts_of(file: IO[bytes]) -> AsyncGenerator[bytes]:
+    async def read() -> AsyncGenerator[bytes]:
         if_unread.detach()
         try:
             while part := await asyncio.to_thread(file.read, _PART_BYTES):

@@ -7,8 +7,6 @@ would overlook its files and start empty. The engine is named by an empty marker
 A store without a marker, as in an old backup of the disk, is recognized by the names of its files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -126,7 +124,7 @@ def validate_engine_sizes(engine: StorageEngine, parent: Path | None = None) -> 
 def _contents(directory: Path) -> _Contents:
     try:
         names = sorted(each.name for each in directory.iterdir())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         names = []
     markers = [name for name in names if name.startswith(MARKER_PREFIX)]
     recognized = [

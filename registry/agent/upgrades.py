@@ -4,8 +4,6 @@ An upgrade is open while a server's version has a higher feature level than the 
 (`registry.state.level`). Until the operator finishes it, the old version can read the data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace

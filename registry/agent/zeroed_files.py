@@ -5,8 +5,6 @@ other agent relies on a client's files. A server refuses to start instead, becau
 rely on its votes and its log.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

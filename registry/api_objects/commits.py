@@ -1,7 +1,5 @@
 """The result of a git commit, as `/v1/release/commits` returns it."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

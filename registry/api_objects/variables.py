@@ -1,7 +1,5 @@
 """What the agent offers to `appconfig exec` as environment variables."""
 
-from __future__ import annotations
-
 import msgspec
 
 #: The header with which an agent confirms `?expand`. Version 0.11 ignores that parameter.

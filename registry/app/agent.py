@@ -5,8 +5,6 @@ modules. So the agent first reads its configuration and opens the HTTP sockets. 
 wait for an answer instead of being refused (`registry.agent.process.listening`).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -4,8 +4,6 @@ Consul starts with such files, so the agent does too, and `registry validate` wa
 keys and quote no URL or argument, because these may hold a secret.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

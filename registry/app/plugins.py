@@ -1,7 +1,5 @@
 """Loads the plugins for commands that run without an agent."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The routes of the HTTP API, for commands that run without an agent."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from registry import builtins

@@ -3,8 +3,6 @@
 `registry snapshot inspect` and `decode` read them without an agent.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing

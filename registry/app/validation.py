@@ -1,7 +1,5 @@
 """Finds out what an agent would do with configuration files, for `registry validate`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing

@@ -1,11 +1,9 @@
 """What all calls have in common: their base classes, their encoding, and the token."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable, Mapping
 from types import NoneType
-from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, get_args
+from typing import Any, ClassVar, Protocol, Self, get_args, override
 
 import msgspec
 
@@ -18,12 +16,11 @@ from registry.values.fields.levels import Need, need_of
 
 WITH_TOKEN = "with-token"
 
-T = TypeVar("T")
 
 encode = msgspec.msgpack.Encoder().encode
 
 
-def decode(raw: bytes, kind: type[T]) -> T:
+def decode[T](raw: bytes, kind: type[T]) -> T:
     """Decode a message. Raises `RemoteProtocolError` if it is malformed."""
     try:
         return msgspec.msgpack.decode(raw, type=kind)
@@ -69,7 +66,7 @@ def validate_receiver(server: Hello, need: Need) -> None:
         raise ServerTooOld(server.node, need.level, need.name)
 
 
-class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
+class Call[T](msgspec.Struct, frozen=True, array_like=True):
     """A request to a server. Its fields are the body of the message; `T` is the answer's type."""
 
     method: ClassVar[str]
@@ -86,6 +83,7 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
     #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
 
+    @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         if "method" in vars(cls):
@@ -137,7 +135,7 @@ class Call(msgspec.Struct, Generic[T], frozen=True, array_like=True):
 CallHandlers = Mapping[type[Call[Any]], Callable[[Any], Awaitable[Any]]]
 
 
-class LeaderCall(Call[T], Generic[T], frozen=True, array_like=True):
+class LeaderCall[T](Call[T], frozen=True, array_like=True):
     """A call that only the leader can answer. Other servers forward it."""
 
     #: The fewest fields that a received message must have. All fields have defaults, so without
@@ -147,6 +145,7 @@ class LeaderCall(Call[T], Generic[T], frozen=True, array_like=True):
     hop: int = 0
 
     @classmethod
+    @override
     def from_body(cls, body: bytes) -> Self:
         call = decode(body, cls)
         count = len(decode(body, list[msgspec.Raw]))

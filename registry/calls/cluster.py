@@ -1,8 +1,6 @@
 """Calls about the servers of a cluster: their membership, health and leadership."""
 
-from __future__ import annotations
-
-from typing import Annotated, Any, Self
+from typing import Annotated, Any, Self, override
 
 import msgspec
 
@@ -124,6 +122,7 @@ class FactsCall(Call[ServerFacts], frozen=True, array_like=True):
 
     probes: Annotated[bool, Advisory] = False
 
+    @override
     def visible(self, permissions: Permissions, value: ServerFacts) -> ServerFacts:
         """Hide the Raft configuration, unless the token has operator read or acl write."""
         # `would_allow` records no use of these permissions: most callers only want the addresses.
@@ -283,6 +282,7 @@ class AbsentNodesCall(LeaderCall[list[AbsentNode]], frozen=True, array_like=True
     method = "absent-nodes"
     authorize = any_token
 
+    @override
     def visible(self, permissions: Permissions, value: list[AbsentNode]) -> list[AbsentNode]:
         return [each for each in value if permissions.allows("node", each.node, "read")]
 
@@ -299,9 +299,11 @@ class PeersCall(Call[PeersAnswer], frozen=True, array_like=True):
 
     confirmed: bool = False
 
+    @override
     def body(self) -> bytes:
         return encode(self.confirmed)
 
     @classmethod
+    @override
     def from_body(cls, body: bytes) -> Self:
         return cls(decode(body, bool))

@@ -1,8 +1,6 @@
 """Calls about gossip keys, certificates and the servers' own tokens."""
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -37,6 +35,7 @@ class KeysCall(Call[list[PoolKeys]], frozen=True, array_like=True):
     key: bytes = b""
     relay_factor: int = 0
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate(
             "keyring", "", "read" if self.operation is KeyOperation.LIST else "write"
@@ -64,6 +63,7 @@ class CertificateCall(LeaderCall[IssuedCertificate], frozen=True, array_like=Tru
     dns_names: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.enforced.validate(
             "node", self.node, "write"

@@ -1,6 +1,6 @@
 """Calls about other datacenters."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -47,9 +47,11 @@ class RelayCall(Call[bytes], frozen=True, array_like=True):
     need: Need = NO_NEED
 
     @property
+    @override
     def takes_s(self) -> float:
         return self.waits_ms / 1000
 
+    @override
     def body(self) -> bytes:
         return encode(self if self.need != NO_NEED else msgspec.structs.astuple(self)[:-1])
 

@@ -1,11 +1,9 @@
 """The calls that fetch a dump of the state."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from contextlib import suppress
-from typing import IO, Final
+from typing import IO, Final, override
 
 import msgspec
 
@@ -48,6 +46,7 @@ class DumpCall(LeaderCall[StateDump], frozen=True, array_like=True):
     authorize = needs("acl", "write")
     takes_s = DUMP_LIMIT_S
 
+    @override
     async def send(self, target: CallTarget) -> StateDump:
         return await _fetch(self, target)
 
@@ -63,6 +62,7 @@ class StaleDumpCall(Call[StateDump], frozen=True, array_like=True):
     authorize = needs("acl", "write")
     takes_s = DUMP_LIMIT_S
 
+    @override
     async def send(self, target: CallTarget) -> StateDump:
         return await _fetch(self, target)
 

@@ -1,7 +1,5 @@
 """The calls that move the log to another engine, or back to Raft."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.calls.base import Call, LeaderCall

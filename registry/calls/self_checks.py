@@ -1,6 +1,6 @@
 """The calls that collect the findings of the self-checks (`registry.agent.self_checks`)."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -68,9 +68,11 @@ class AllFindingsCall(Call[Findings], frozen=True, array_like=True):
 
     is_fresh: bool = False
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.is_fresh and not permissions.would_allow("operator", "", "read"):
             raise PermissionDenied
 
+    @override
     def visible(self, permissions: Permissions, value: Findings) -> Findings:
         return Findings(value.visible_to(permissions))

@@ -1,9 +1,7 @@
 """Reads and writes of the replicated state."""
 
-from __future__ import annotations
-
 import time
-from typing import Any, TypeVar
+from typing import Any, override
 
 import msgspec
 
@@ -18,8 +16,6 @@ from registry.state.machine import encode_command, encode_query
 from registry.state.pages import Pages
 from registry.state.results import decode_result
 from registry.state.txn import value_writes
-
-T = TypeVar("T")
 
 WRITE = "write"
 READ = "read"
@@ -42,7 +38,7 @@ class WriteCall(msgspec.Struct, frozen=True, array_like=True):
     command: bytes
 
 
-class CommandCall(LeaderCall[T | Refused], frozen=True, kw_only=True):
+class CommandCall[T](LeaderCall[T | Refused], frozen=True, kw_only=True):
     """Makes a server execute a command. The answer is the result of the command."""
 
     method = WRITE
@@ -51,15 +47,18 @@ class CommandCall(LeaderCall[T | Refused], frozen=True, kw_only=True):
     command: Command[T]
 
     @property
+    @override
     def repeatable(self) -> bool:
         return self.command.repeatable
 
     @property
+    @override
     def takes_s(self) -> float:
         """The command's own extra time, plus one second for each MiB of KV values."""
         size = sum([len(each.value) for each in value_writes(self.command)])
         return self.command.takes_s + (size >> 20)
 
+    @override
     async def send(self, target: CallTarget) -> T | Refused:
         body = encode(WriteCall(self.hop, encode_command(self.command)))
         answer = await target.call(WRITE, body)
@@ -96,7 +95,7 @@ class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):
     handle: int
 
 
-class QueryCall(LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
+class QueryCall[T](LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
     """Makes a server answer a query. A blocking query waits on that server.
 
     If the call is retried, the time already waited is subtracted from the query's wait time.
@@ -110,10 +109,12 @@ class QueryCall(LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
     asked_at_s: float = msgspec.field(default_factory=time.monotonic)
 
     @property
+    @override
     def repeatable(self) -> bool:
         return self.query.repeatable
 
     @property
+    @override
     def takes_s(self) -> float:
         waits_s = self.options.wait_ms / 1000 if self.options.min_index else 0.0
         return waits_s + (LONG_READ_S if self.options.takes_pages else 0.0)
@@ -125,6 +126,7 @@ class QueryCall(LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
             self.options, wait_ms=max(0, self.options.wait_ms - passed_ms)
         )
 
+    @override
     async def send(self, target: CallTarget) -> ReadResult[T]:
         options = msgspec.structs.replace(self.options_left(), takes_pages=True)
         body = encode(ReadCall(self.hop, encode_query(self.query), options))

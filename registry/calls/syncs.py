@@ -1,8 +1,6 @@
 """Calls that keep the catalog in sync with the services and checks that agents have."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, override
 
 import msgspec
 
@@ -132,6 +130,7 @@ class BlockedRecordsCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
 
     service: str = ""
 
+    @override
     def visible(self, permissions: Permissions, value: list[BlockedRecord]) -> list[BlockedRecord]:
         return [each for each in value if _may_read(permissions, each)]
 
@@ -150,6 +149,7 @@ class StartObstaclesCall(LeaderCall[list[BlockedRecord]], frozen=True, array_lik
 
     node: str = ""
 
+    @override
     def visible(self, permissions: Permissions, value: list[BlockedRecord]) -> list[BlockedRecord]:
         blank = BlockedRecord("", FILE_KIND, "", "", "rejected", "")
         return [each if _may_read(permissions, each) else blank for each in value]

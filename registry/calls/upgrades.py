@@ -1,6 +1,6 @@
 """The calls before an operator finishes an upgrade (`registry.agent.upgrades`)."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ class UpgradePlanCall(LeaderCall[UpgradePlan], frozen=True, array_like=True):
     takes_s = 10.0
     need = Need(level, "finishing the upgrade")
 
+    @override
     def visible(self, permissions: Permissions, value: UpgradePlan) -> UpgradePlan:
         return replace(value, objections=Findings(value.objections.visible_to(permissions)))
 

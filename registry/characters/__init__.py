@@ -7,8 +7,6 @@ character that is newer than Unicode 14 counts as a printable letter without a c
 text is refused which some Python has accepted.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache, cached_property, lru_cache
 from typing import Final

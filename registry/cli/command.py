@@ -1,7 +1,5 @@
 """The description of a command, and the context that it runs in."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Shell completion: `complete -C registry registry` calls this program, with COMP_LINE set."""
 
-from __future__ import annotations
-
 import io
 import shlex
 import shutil

@@ -24,8 +24,6 @@ The agent and the command line run as the user `consul`. This process keeps runn
 signals, and reaps the orphaned processes of checks and watches.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import pwd

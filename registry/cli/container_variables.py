@@ -4,8 +4,6 @@ An agent that ignored them would run alone, or without encryption. Only exact na
 Kubernetes sets CONSUL_PORT and many others for a service whose name begins with `consul`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 #: The flag or setting that replaces each variable, by its name without `CONSUL_`.

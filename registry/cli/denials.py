@@ -1,7 +1,5 @@
 """Explains a denied request or a refused connection."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

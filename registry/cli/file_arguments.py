@@ -1,7 +1,5 @@
 """Binary files that the user names on the command line. `-` is standard input or output."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

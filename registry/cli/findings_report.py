@@ -1,7 +1,5 @@
 """Prints the findings of `registry validate`: one section per verdict, and a summary."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections import Counter

@@ -7,8 +7,6 @@ after the lock delay of that key. The flags of the key distinguish locks and sem
 Consul's guides on leader election and semaphores; flags and names: compatibility.md, section 11.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import posixpath
@@ -17,7 +15,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, override
 
 from registry.cli.command import fails_as
 from registry.client import ApiError, Client, Response, key_path
@@ -210,6 +208,7 @@ class Deadline:
 
 
 class LockHolder(Holder):
+    @override
     def acquire(self, timeout_s: float | None) -> bool:
         deadline = Deadline(timeout_s)
         index = 0
@@ -242,18 +241,22 @@ class LockHolder(Holder):
         found = self._read(self.key, index, wait_s)
         return found.json()[0] if found.status == 200 else {}, found.index
 
+    @override
     def fencing_number(self) -> int:
         return self._index_of_held(self.key)
 
+    @override
     def still_held(self, index: int) -> tuple[bool, int]:
         entry, index = self._entry(index)
         return entry.get("Session") == self._session_id, index
 
+    @override
     def release(self) -> None:
         entry, _ = self._entry()
         if entry.get("Session") == self._session_id:
             self._write(self.key, {"release": self._session_id, "flags": LOCK_FLAGS})
 
+    @override
     def clean_up(self) -> bool:
         entry, _ = self._entry()
         if not entry:
@@ -272,6 +275,7 @@ class SemaphoreHolder(Holder):
         self._prefix = prefix
         self._contender = _below(prefix, session_id)
 
+    @override
     def acquire(self, timeout_s: float | None) -> bool:
         if not self._take(self._contender):
             raise self._failure("failed to make contender entry")
@@ -310,6 +314,7 @@ class SemaphoreHolder(Holder):
         self._client.delete(key_path("/v1/kv", key))
         return False
 
+    @override
     def fencing_number(self) -> int:
         # Use the index of our own contender key. The index of the shared list is not unique to one
         # holder.
@@ -339,10 +344,12 @@ class SemaphoreHolder(Holder):
         parameters = {"cas": entry["ModifyIndex"] if entry else 0, "flags": SEMAPHORE_FLAGS}
         return self._write(self.key, parameters, json.dumps(value).encode())
 
+    @override
     def still_held(self, index: int) -> tuple[bool, int]:
         _, holders, alive, index = self._state(index)
         return self._session_id in holders and self._session_id in alive, index
 
+    @override
     def release(self) -> None:
         while True:
             entry, holders, _, _ = self._state()
@@ -353,6 +360,7 @@ class SemaphoreHolder(Holder):
                 break
         self._client.delete(key_path("/v1/kv", self._contender))
 
+    @override
     def clean_up(self) -> bool:
         entry, holders, _, _ = self._state()
         if entry is None:

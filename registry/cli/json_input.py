@@ -1,7 +1,5 @@
 """Reads JSON that a user gives to a command, and explains a mistake in it."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

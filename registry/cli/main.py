@@ -1,7 +1,5 @@
 """Finds the command by its name in `registry.cli.table`, and runs it."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -4,8 +4,6 @@ The file of a reference page has an introduction and a short form of the referen
 read here, the whole reference is generated from the code, and replaces the short form.
 """
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from pathlib import Path

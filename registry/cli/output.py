@@ -1,12 +1,11 @@
 """Prints results, messages and tables."""
 
-from __future__ import annotations
-
 import io
 import os
 import re
 import sys
 from collections.abc import Sequence
+from typing import override
 
 from registry.redaction import redact_urls
 
@@ -23,6 +22,7 @@ def _harmless(text: str) -> str:
 
 
 class _Terminal(io.TextIOWrapper):
+    @override
     def write(self, text: str) -> int:
         super().write(_harmless(text))
         return len(text)

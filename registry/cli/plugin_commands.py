@@ -1,13 +1,11 @@
 """Runs a command of a plugin, with the usual connection flags beside the plugin's own."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import takewhile
-from typing import NoReturn
+from typing import NoReturn, override
 
 from registry.cli.command import CLIENT_FLAGS, PROGRAM, CommandError, usage_line
 from registry.cli.table import COMMANDS
@@ -71,6 +69,7 @@ def _environment(variables: dict[str, str]) -> Iterator[None]:
 class _Parser(argparse.ArgumentParser):
     """Reports a wrong command line in one line, like the built-in commands."""
 
+    @override
     def error(self, message: str) -> NoReturn:
         raise CommandError(usage_line(message, self.prog))
 

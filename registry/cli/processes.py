@@ -1,7 +1,5 @@
 """Signals and child programs, for commands that run until they are stopped."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The reference of the commands, from the same definitions as their help texts."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterable, Iterator

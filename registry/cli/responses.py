@@ -4,17 +4,13 @@ msgspec alone is not enough, for two reasons. It rejects a word that a newer age
 choice. And its import would slow the start of the commands that read only a `TypedDict`.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from functools import cache
 from types import NoneType, UnionType
 from typing import (
     Any,
-    Generic,
     Literal,
     NoReturn,
-    TypeVar,
     Union,
     cast,
     get_args,
@@ -24,8 +20,6 @@ from typing import (
 )
 
 from registry.errors import RemoteProtocolError
-
-T = TypeVar("T")
 
 _JSON_NAMES: dict[type, str] = {
     dict: "an object",
@@ -39,7 +33,7 @@ _JSON_NAMES: dict[type, str] = {
 _field_types = cache(get_type_hints)
 
 
-def decode(data: object, kind: type[T]) -> T:
+def decode[T](data: object, kind: type[T]) -> T:
     """Convert parsed JSON to `kind`. Raises `RemoteProtocolError` if it has another shape.
 
     A struct drops the fields that it does not know. A `TypedDict` keeps them, and raises the error
@@ -49,7 +43,7 @@ def decode(data: object, kind: type[T]) -> T:
     return cast("T", _decode(data, kind, "$"))
 
 
-class Decoded(Generic[T]):
+class Decoded[T]:
     """A decoded `value` with its `json`, so that -format=json can print all that the agent sent."""
 
     def __init__(self, data: Any, kind: type[T]) -> None:

@@ -4,8 +4,6 @@ The module of a command is imported when the command runs, so `registry kv get` 
 agent, and a help text needs only this table.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Container, Sequence
 from importlib import import_module

@@ -5,14 +5,12 @@ importing a full HTTP library takes. Each request uses its own connection; `stre
 response.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, override
 from urllib.parse import urlencode
 
 from registry.client.connector import AgentUnreachable, Connector, Settings, environment, token_of
@@ -84,9 +82,11 @@ class Response:
         self.headers = headers  # names in lower case
         self.body = body
 
+    @override
     def __repr__(self) -> str:
         return f"Response(status={self.status}, headers={self.headers})"
 
+    @override
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Response) and vars(self) == vars(other)
 

@@ -1,7 +1,5 @@
 """Connects `registry.client` to an agent: its address, the credentials, TLS and unix sockets."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import os
@@ -9,7 +7,7 @@ import socket
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
-from typing import Any, BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple, override
 from urllib.parse import quote, urlsplit
 
 from registry.errors import ConfigError, Unavailable
@@ -202,6 +200,7 @@ def _tls_context(settings: Settings) -> Any:
 
 
 class _TcpConnection(http.client.HTTPConnection):
+    @override
     def connect(self) -> None:
         super().connect()
         keep_alive(self.sock)
@@ -215,6 +214,7 @@ class _TlsConnection(http.client.HTTPSConnection):
         self._expected_name = settings.tls_server_name or environment("TLS_SERVER_NAME")
         super().__init__(address, timeout=timeout, context=self._tls)
 
+    @override
     def connect(self) -> None:
         http.client.HTTPConnection.connect(self)
         keep_alive(self.sock)
@@ -227,6 +227,7 @@ class _UnixConnection(http.client.HTTPConnection):
         super().__init__("localhost", timeout=timeout)
         self._path = path
 
+    @override
     def connect(self) -> None:
         if not hasattr(socket, "AF_UNIX"):
             raise OSError("unix sockets are not supported on this platform")

@@ -3,8 +3,6 @@
 `registry.http.endpoints.stream` describes what they mean.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Rules for the section `audit`. `registry.config.rules` applies them if the log is enabled."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 

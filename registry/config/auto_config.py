@@ -4,8 +4,6 @@ Our servers do not hand out settings. But Consul stores the last received settin
 directory. An agent that takes over this directory applies them before its files, as Consul does.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

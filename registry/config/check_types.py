@@ -3,8 +3,6 @@
 Their runners are in `registry.agent.checks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Where an agent keeps its files: in `data_dir`, or in a subdirectory if Consul has used it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

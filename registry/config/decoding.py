@@ -4,8 +4,6 @@ It separates effective keys, ignored keys and definitions, and collects all erro
 `FILE` reads the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

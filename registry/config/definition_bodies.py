@@ -3,8 +3,6 @@
 The service transforms of plugins receive and return such bodies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -12,8 +12,6 @@ what check types declare. An unknown member or a value of the wrong type raises 
 `registry.config.definition_rules` then validates the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import lru_cache, partial
 from typing import Any, Literal, cast

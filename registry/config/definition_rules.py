@@ -5,8 +5,6 @@ The error texts are those of the API (compatibility.md, sections 1.5, 4.6, 4.7).
 text.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator, Mapping

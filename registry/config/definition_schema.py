@@ -4,8 +4,6 @@ It is derived from what `registry.config.definition_reader` reads, and describes
 manual. The reader also takes other spellings, such as keys in upper case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ write instead. For a body it is Consul's text, which clients may compare. The na
 those of `registry.config.key_table` and `registry.config.check_types.CheckField`.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Validates the join addresses that name a discovery provider."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from registry.config.error_collector import InvalidKey

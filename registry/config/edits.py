@@ -5,8 +5,6 @@ Notifications from the operating system only make it faster. They may be missing
 is mounted alone into a container, or unavailable, as on a host at its limits for inotify.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

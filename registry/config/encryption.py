@@ -1,7 +1,5 @@
 """Rules and warnings for the keys that protect the ports between agents (encryption.md)."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from collections.abc import Iterator
@@ -64,7 +62,7 @@ def has_server_name(config: AgentConfig) -> bool:
 
     try:
         names = dns_names_of(Path(config.tls.internal_rpc.cert_file).read_text(errors="replace"))
-    except (OSError, ValueError, Rejected):
+    except OSError, ValueError, Rejected:
         return False  # `registry.config.tls` reports an unusable file
     return covers(names, server_name(config.datacenter, config.domain))
 

@@ -1,7 +1,5 @@
 """Collects the errors in a configuration, so that the user sees all of them at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """What becomes of the settings of a feature that `plugins.disable` turns off."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Any
 

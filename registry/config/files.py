@@ -1,7 +1,5 @@
 """Finds and reads the configuration files. Later files override earlier ones."""
 
-from __future__ import annotations
-
 import enum
 import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ It expands templates in addresses, fills in values that depend on the mode, on o
 machine, and then applies the rules of `registry.config.rules`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Mapping
 from copy import deepcopy

@@ -3,8 +3,6 @@
 Flags are the last source of configuration and are validated like a file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

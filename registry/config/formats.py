@@ -5,8 +5,6 @@ one for each time that its name appears. The decoder accepts a list of one mappi
 mapping, so `services { ... }` may appear once or several times.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

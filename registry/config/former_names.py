@@ -1,7 +1,5 @@
 """Translates the former names of keys, and finds the name under which a file sets a key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

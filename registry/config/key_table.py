@@ -13,8 +13,6 @@ of them); open (an object with any members) and opens (a list of them); definiti
 which `registry.config.definition_reader` reads.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal, get_args, get_origin

@@ -16,8 +16,6 @@ line gives none, the silent values are the key's default and the values that tur
 false, 0, -1, "0s" and empty ones.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple

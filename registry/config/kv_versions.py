@@ -1,7 +1,5 @@
 """Rules for the section `kv_versions`."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Final
 

@@ -6,8 +6,6 @@ Each source is validated separately, so that an error names its file and line. T
 merged and the result is validated. A failed load changes nothing.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator, Mapping, Sequence

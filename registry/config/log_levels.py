@@ -1,7 +1,5 @@
 """The levels of log lines, by the names that operators use."""
 
-from __future__ import annotations
-
 import logging
 
 TRACE = 5

@@ -4,16 +4,12 @@ A later scalar replaces an earlier one, lists are concatenated, maps and objects
 member (compatibility.md, section 4.1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import msgspec
 
 from registry.values.text.durations import parse_duration
-
-StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 
 def merged(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
@@ -53,7 +49,7 @@ def key_name(field: str) -> str:
     return field.removesuffix("_ns").replace("_1_9", "_1.9")
 
 
-def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
+def overlaid[StructT: msgspec.Struct](base: StructT, values: Mapping[str, Any]) -> StructT:
     """Return `base` with its fields replaced by the members of `values`.
 
     A field `x_ns` takes the duration `x`. `registry.config.decoding` has validated `values`;
@@ -71,7 +67,7 @@ def overlaid(base: StructT, values: Mapping[str, Any]) -> StructT:
     return msgspec.structs.replace(base, **changes)
 
 
-def with_field_of(base: StructT, other: StructT, path: str) -> StructT:
+def with_field_of[StructT: msgspec.Struct](base: StructT, other: StructT, path: str) -> StructT:
     """Return `base` with the value that `other` has in the field at this dotted path."""
     name, _, below = path.partition(".")
     value = getattr(other, name)

@@ -1,7 +1,5 @@
 """Makes the paths of a configuration absolute, because a plugin may change the directory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -5,20 +5,16 @@ stores them in its data directory (`registry.agent.files.protections`).
 Source: operations.md, "Turn off a protection".
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.config.merging import flattened, merged, nested
 from registry.errors import ConfigError
-
-T = TypeVar("T")
 
 _ACL: Final = "acl.enabled"
 _DENY: Final = "acl.default_policy"
@@ -81,7 +77,7 @@ class Protections(msgspec.Struct, frozen=True):
         return replace(self, written=written, blocked_by_flags=other.blocked_by_flags)
 
 
-def _reloaded(old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
+def _reloaded[T](old: Mapping[str, T], new: Mapping[str, T]) -> dict[str, T]:
     kept = {key: value for key, value in old.items() if key in _UNTIL_RESTART}
     return kept | {key: value for key, value in new.items() if key not in _UNTIL_RESTART}
 

@@ -4,8 +4,6 @@
 for a restart, or is ignored. `reloaded_config` returns the keys that apply after the reload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ A rule yields the key to change and the error; only its first error is reported.
 a configuration that is valid but unwise.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -1,7 +1,5 @@
 """Finds files in configuration directories that are not read, but were probably meant to be."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Sequence
 from functools import cache
@@ -55,7 +53,7 @@ def _entries(directory: Path) -> list[Path]:
     """Return the entries that are not set aside, or nothing if `directory` cannot be listed."""
     try:
         return sorted(path for path in directory.iterdir() if not _SET_ASIDE.search(path.name))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

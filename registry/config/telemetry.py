@@ -1,7 +1,5 @@
 """The rules of the block `telemetry`, and the addresses of its receivers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ Each function reads the current files, and raises `InvalidKey` that names an unu
 has no certificate if none is configured.
 """
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Iterator, Sequence

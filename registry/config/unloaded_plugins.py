@@ -4,8 +4,6 @@ Only the plugin knows its keys. So while a plugin is broken, a definition that h
 no known type or handler is taken to be that plugin's. It then does not make its file faulty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NoReturn
 

@@ -1,7 +1,5 @@
 """Applies the table of `registry.config.key_verdicts` to the keys that the sources set."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any

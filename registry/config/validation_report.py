@@ -3,8 +3,6 @@
 `registry validate` prints all findings. The agent logs those that need attention at its start.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterable

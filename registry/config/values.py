@@ -11,7 +11,6 @@ The values are final: templates in addresses are expanded, `node_name` is never 
 that depend on the mode (`leave_on_terminate`, `skip_leave_on_interrupt`) are filled in.
 """
 
-# No `from __future__ import annotations`: evaluating string annotations would slow each start.
 import ipaddress
 import math
 from typing import Annotated, Any, Literal

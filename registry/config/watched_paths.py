@@ -5,8 +5,6 @@ to it is replaced. Kubernetes replaces the link `..data`, and certbot the link o
 So each link and the file itself are watched, through the directories that contain them.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Whether an agent serves the web UI, and at which address."""
 
-from __future__ import annotations
-
 from registry.config.values import AgentConfig
 
 #: Browsers cannot open a wildcard address, so URLs use the matching loopback address.

@@ -1,17 +1,15 @@
 """Checks: further types of health checks."""
 
-from __future__ import annotations
-
 from collections.abc import (
     Awaitable,
     Callable,
     Iterable,
 )
-from typing import Any, ClassVar, Generic, Literal, Protocol
+from typing import Any, ClassVar, Literal, Protocol
 
 import msgspec
 
-from registry.hooks.generics import SettingsT, TypeForm
+from registry.hooks.generics import TypeForm
 from registry.hooks.markers import hookspec
 from registry.values.definitions import CheckDefinition
 
@@ -73,7 +71,7 @@ class TargetRunner(Protocol):
         ...
 
 
-class CheckType(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
+class CheckType[SettingsT = Any](msgspec.Struct, frozen=True, kw_only=True):
     """A type of check.
 
     `key` is the field of a check definition that selects this type, such as "disk". `type_name` is

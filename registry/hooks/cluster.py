@@ -1,7 +1,5 @@
 """Cluster: the leader's tasks, self-checks, judges of rollouts, logins and joining."""
 
-from __future__ import annotations
-
 from collections.abc import (
     Awaitable,
     Callable,

@@ -1,7 +1,5 @@
 """Definitions: formats of files, changes to services, and sources of services."""
 
-from __future__ import annotations
-
 from collections.abc import (
     AsyncIterator,
     Callable,

@@ -1,7 +1,5 @@
 """Interfaces: HTTP routes, panels, commands, and servers for other protocols."""
 
-from __future__ import annotations
-
 import re
 from argparse import ArgumentParser, Namespace
 from collections.abc import (
@@ -11,12 +9,11 @@ from collections.abc import (
     Iterable,
     Mapping,
 )
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Protocol
 
 import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS
-from registry.hooks.generics import SettingsT_co
 from registry.hooks.lifecycle import (
     PluginContext,
 )
@@ -33,8 +30,6 @@ if TYPE_CHECKING:
     from starlette.routing import Mount, Route
 else:
     Mount = Route = Any  # the command line does not load Starlette
-
-_T = TypeVar("_T")
 
 
 class RouteCaller(Protocol):
@@ -65,7 +60,7 @@ class RouteCaller(Protocol):
         ...
 
 
-class RouteState(Protocol[SettingsT_co]):
+class RouteState[SettingsT = Any](Protocol):
     """The `request.state` of a route.
 
     For types, write `state: RouteState[Settings] = request.state`.
@@ -77,7 +72,7 @@ class RouteState(Protocol[SettingsT_co]):
         ...
 
     @property
-    def context(self) -> PluginContext[SettingsT_co]: ...
+    def context(self) -> PluginContext[SettingsT]: ...
     @property
     def caller(self) -> RouteCaller: ...
 
@@ -355,9 +350,9 @@ class ServerConnection(Protocol):
         """
         ...
 
-    async def call(
-        self, size: int, work: Callable[[], Awaitable[_T]], *, blocks: bool = False
-    ) -> _T:
+    async def call[T](
+        self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False
+    ) -> T:
         """Await `work` for a request of `size` bytes, within the caller's fair share of calls.
 
         An overloaded server raises `Overloaded` instead of starting `work`. Set `blocks` for work

@@ -1,7 +1,5 @@
 """Lifecycle: a plugin's settings, permissions, context, and calls between its instances."""
 
-from __future__ import annotations
-
 import logging
 from asyncio import Task
 from collections.abc import (
@@ -16,7 +14,6 @@ from typing import Any, Literal, Protocol, get_origin
 
 import msgspec
 
-from registry.hooks.generics import SettingsT_co
 from registry.hooks.markers import (
     MANAGEMENT_ONLY,
     RequiredPermission,
@@ -121,7 +118,7 @@ class PluginMetrics(Protocol):
         ...
 
 
-class PluginContext(Protocol[SettingsT_co]):
+class PluginContext[SettingsT = Any](Protocol):
     """The agent's data and services for a started plugin.
 
     Use it only on the plugin's own event loop, which also runs `registry_start`. Write
@@ -134,7 +131,7 @@ class PluginContext(Protocol[SettingsT_co]):
         ...
 
     @property
-    def settings(self) -> SettingsT_co:
+    def settings(self) -> SettingsT:
         """The plugin's current settings, of the type that `registry_settings` returned."""
         ...
 

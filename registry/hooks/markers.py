@@ -1,7 +1,5 @@
 """The markers of hooks and their implementations, and the permissions that a client can need."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import pluggy

@@ -1,7 +1,5 @@
 """Storage: engines for a server's data, for the replicated log, and for the keys of secrets."""
 
-from __future__ import annotations
-
 from collections.abc import (
     Callable,
     Iterable,

@@ -1,7 +1,5 @@
 """Watches: actions of watches, receivers of all changes, and validators of writes."""
 
-from __future__ import annotations
-
 from collections.abc import (
     Awaitable,
     Callable,
@@ -9,13 +7,13 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from typing import Annotated, Any, Generic, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
 from registry.enums import Verb
 from registry.errors import escape_bytes
-from registry.hooks.generics import SettingsT, TypeForm
+from registry.hooks.generics import TypeForm
 from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec
 from registry.plugin_api import Check, Configuration, Entry, InstanceHealth, Node, Service
@@ -58,7 +56,7 @@ class WatchData(bytes):
     configuration: Configuration | None = None
 
 
-class WatchHandler(msgspec.Struct, Generic[SettingsT], frozen=True, kw_only=True):
+class WatchHandler[SettingsT = Any](msgspec.Struct, frozen=True, kw_only=True):
     """An action that a watch can trigger.
 
     `key` is the field of a watch definition that selects it, in place of "args". `settings` is the

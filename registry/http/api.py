@@ -5,13 +5,11 @@ as JSON. It does not depend on a web server. Each family of endpoints is a modul
 `Routes` table; `registry.http.app` joins the tables.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar, get_args, get_origin
+from typing import Any, NamedTuple, Protocol, get_args, get_origin
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -39,10 +37,8 @@ from registry.http.requests.query_string import Parameters
 from registry.http.subjects import Subject, Subjects
 from registry.plugin_api import Result
 from registry.runtime.single_flight import SingleFlight
-from registry.state.base import Query, ReadOptions, ReadResult, T_co
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.fields.annotations import return_type
-
-T = TypeVar("T")
 
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
@@ -62,12 +58,12 @@ encode_json = msgspec.json.Encoder().encode
 class Responder(Protocol):
     """Runs a request's query and renders the response. `ReadResponder` implements this."""
 
-    def __call__(
+    def __call__[T](
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]: ...
 
 
-async def read_and_render(
+async def read_and_render[T](
     request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
 ) -> ApiResponse:
     """The `Responder` that runs each query, and shares nothing with other requests."""
@@ -208,10 +204,12 @@ class ApiResponse(msgspec.Struct):
     head: Head = ()
 
 
-Render = Callable[[ReadResult[T_co]], Awaitable[ApiResponse]]
+#: A handler, or a function that returns the value of a JSON response (None: no body).
+type Endpoint = Callable[[ApiRequest], Awaitable[Any]]
+type Render[T] = Callable[[ReadResult[T]], Awaitable[ApiResponse]]
 
 
-class ReadResponse(ApiResponse, Generic[T]):
+class ReadResponse[T](ApiResponse):
     """A response with a `T` as JSON, and with the index headers of a read."""
 
 
@@ -259,8 +257,6 @@ def filter_headers(
 
 
 Handler = Callable[[ApiRequest], Awaitable[ApiResponse]]
-#: A handler, or a function that returns the value of a JSON response (None: no body).
-Function = TypeVar("Function", bound=Callable[[ApiRequest], Awaitable[Any]])
 Part = Operation | Parameter | str | Body | SuccessResponse | ErrorResponse | Requires | AnyToken
 Parts = tuple[Part, ...]
 
@@ -290,7 +286,7 @@ class Routes:
         self.table: dict[str, dict[str, Route]] = {}
         self._common = common
 
-    def add(
+    def add[Function: Endpoint](
         self, method: str, pattern: str, *parts: Part, **more: Any
     ) -> Callable[[Function], Function]:
         """Return a decorator that registers a function as the handler of `method` and `pattern`.
@@ -322,20 +318,28 @@ class Routes:
 
         return register
 
-    def get(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+    def get[Function: Endpoint](
+        self, pattern: str, *parts: Part, **more: Any
+    ) -> Callable[[Function], Function]:
         return self.add("GET", pattern, *parts, **more)
 
-    def put(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+    def put[Function: Endpoint](
+        self, pattern: str, *parts: Part, **more: Any
+    ) -> Callable[[Function], Function]:
         return self.add("PUT", pattern, *parts, **more)
 
-    def post(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+    def post[Function: Endpoint](
+        self, pattern: str, *parts: Part, **more: Any
+    ) -> Callable[[Function], Function]:
         return self.add("POST", pattern, *parts, **more)
 
-    def delete(self, pattern: str, *parts: Part, **more: Any) -> Callable[[Function], Function]:
+    def delete[Function: Endpoint](
+        self, pattern: str, *parts: Part, **more: Any
+    ) -> Callable[[Function], Function]:
         return self.add("DELETE", pattern, *parts, **more)
 
 
-def _only(kind: type[T], parts: Parts) -> tuple[T, ...]:
+def _only[T](kind: type[T], parts: Parts) -> tuple[T, ...]:
     return tuple(part for part in parts if isinstance(part, kind))
 
 

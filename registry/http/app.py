@@ -3,11 +3,9 @@
 Every route hands its requests to the pipeline, so the same rules apply to all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Sequence
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, NoReturn, override
 
 from starlette import routing
 from starlette.middleware import Middleware
@@ -145,11 +143,14 @@ class CoreEndpoints(routing.BaseRoute):
     def __init__(self, pipeline: RequestPipeline) -> None:
         self._pipeline = pipeline
 
+    @override
     def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
         return routing.Match.NONE if scope[MATCH] is None else routing.Match.FULL, {}
 
+    @override
     def url_path_for(self, name: str, /, **path_params: Any) -> NoReturn:
         raise routing.NoMatchFound(name, path_params)
 
+    @override
     def handle(self, scope: Scope, receive: Receive, send: Send) -> Coroutine[Any, Any, None]:
         return respond(self._pipeline, scope[MATCH], scope, receive, send)

@@ -1,7 +1,5 @@
 """What a built-in feature can add to the HTTP API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 

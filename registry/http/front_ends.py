@@ -1,7 +1,5 @@
 """Hands the HTTP layer to the agent, which is in a lower layer and cannot import it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from registry.agent.build import FrontEnds

@@ -1,7 +1,5 @@
 """The ASGI middleware of the API. The cache comes first, so it still answers in a flood."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ first line of its handler's docstring. A core route without a description is not
 only returns errors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

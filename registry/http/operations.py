@@ -11,11 +11,9 @@ errors, and clients look for these texts, so they are kept. All other errors of 
 status below 500.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Generic, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol, override
 
 import msgspec
 
@@ -24,8 +22,6 @@ from registry.enums import Access, Resource
 from registry.errors import PermissionDenied, RegistryError
 from registry.http.requests.query_string import Parameters
 from registry.values.text.quote import quote
-
-T = TypeVar("T")
 
 JSON_MEDIA: Final = "application/json"
 TEXT_MEDIA: Final = "text/plain"
@@ -174,6 +170,7 @@ class QueryFlag(Parameter, frozen=True):
     #: true, as in Consul. Set it for each flag that decides what a request changes.
     is_strict: bool = False
 
+    @override
     def of(self, request: RequestValues) -> bool:
         return self.name in request.query.names and self._value(request.query.get_all(self.name))
 
@@ -186,11 +183,12 @@ class QueryFlag(Parameter, frozen=True):
             return True
         return value
 
+    @override
     def all_errors(self) -> tuple[ErrorResponse, ...]:
         return (*self.errors, _UNCLEAR_FLAG) if self.is_strict else self.errors
 
 
-class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
+class Parsed[T](Parameter, frozen=True, kw_only=True):
     """A query parameter whose text `parse` converts."""
 
     parse: Callable[[str], T]
@@ -200,6 +198,7 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
     #: Whether an empty value is parsed, too. Otherwise it counts as missing.
     parses_empty: bool = False
 
+    @override
     def of(self, request: RequestValues) -> T | None:
         """Return the value, or None if it is missing."""
         query = request.query
@@ -213,6 +212,7 @@ class Parsed(Parameter, Generic[T], frozen=True, kw_only=True):
             raise self.missing.error()
         return None
 
+    @override
     def all_errors(self) -> tuple[ErrorResponse, ...]:
         return (*super().all_errors(), self.invalid)
 

@@ -4,8 +4,6 @@ A route runs on the event loop of its plugin, while its `state.api` reads and wr
 loop. `registry.hooks.RouteState` lists what the scope has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import partial

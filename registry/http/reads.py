@@ -8,11 +8,9 @@ view if `Query.cache_policy` allows it (`registry/agent/views/DESIGN.md`). Data 
 from a single query has no view, so `registry.http.requests.caching` caches it for `?cached`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Generic, Literal, TypeVar, overload
+from typing import Any, Literal, overload
 
 import msgspec
 
@@ -38,10 +36,6 @@ from registry.server.reading.filters import CompiledFilter, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.pages import Pages
 
-Row = TypeVar("Row")
-T = TypeVar("T")
-R = TypeVar("R", bound=ApiResponse)
-
 #: Value of `?near=` for the responding agent's own node.
 NEAR_AGENT = "_agent"
 
@@ -52,7 +46,7 @@ NOTHING_READ = tuple(index_headers(ReadResult(index=0, value=None, known_leader=
 CONSISTENCY_NAMES = {"default": "leader", "stale": "stale", "consistent": "consistent"}
 
 
-class JsonList(msgspec.Struct, Generic[Row, T], frozen=True):
+class JsonList[Row, T](msgspec.Struct, frozen=True):
     """Tells `respond` to send a query's rows as a JSON list, each converted by `show`.
 
     With `kind`, the type of the shown items, the list supports `?filter=`.
@@ -63,13 +57,13 @@ class JsonList(msgspec.Struct, Generic[Row, T], frozen=True):
 
 
 @overload
-async def respond(
+async def respond[Row, T](
     request: ApiRequest, query: Query[list[Row] | Refused], render: JsonList[Row, T]
 ) -> ReadResponse[list[T]]: ...
 
 
 @overload
-async def respond(
+async def respond[T, R: ApiResponse](
     request: ApiRequest,
     query: Query[T],
     render: Callable[[ReadResult[T]], Awaitable[R]],
@@ -79,7 +73,7 @@ async def respond(
 
 
 @overload
-async def respond(
+async def respond[Row, R: ApiResponse](
     request: ApiRequest,
     query: Query[list[Row]],
     render: Callable[[ReadResult[list[Row] | Pages[Row]]], Awaitable[R]],
@@ -120,7 +114,7 @@ async def respond(
 
 
 @overload
-async def ask(
+async def ask[T](
     request: ApiRequest,
     query: Query[T],
     options: ReadOptions | None = None,
@@ -130,7 +124,7 @@ async def ask(
 
 
 @overload
-async def ask(
+async def ask[Row](
     request: ApiRequest,
     query: Query[list[Row]],
     *,
@@ -176,7 +170,7 @@ def refused_read(error: HttpError) -> HttpError:
     return HttpError(error.status, error.text, NOTHING_READ)
 
 
-def read_response(query: Query, result: ReadResult, value: T) -> ReadResponse[T]:
+def read_response[T](query: Query, result: ReadResult, value: T) -> ReadResponse[T]:
     """Return `value` as JSON with all headers of a read."""
     headers = index_headers(result)
     if query.tells_consistency:
@@ -184,7 +178,7 @@ def read_response(query: Query, result: ReadResult, value: T) -> ReadResponse[T]
     return ReadResponse(200, encode_json(value), JSON_TYPE, headers, is_json=True)
 
 
-async def list_response(
+async def list_response[Row, T](
     query: Query,
     show: Callable[[Row], T],
     row_filter: CompiledFilter | None,
@@ -234,7 +228,7 @@ def matches(row_filter: CompiledFilter | None, shown: object) -> bool:
     return row_filter is None or row_filter(msgspec.to_builtins(shown))
 
 
-async def matching(
+async def matching[T](
     row_filter: CompiledFilter | None,
     rows: Iterable[T],
     show: Callable[[T], object] = lambda row: row,

@@ -6,8 +6,6 @@ its handshake. `uvicorn.Server` would also take over the agent's signals, and wa
 second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

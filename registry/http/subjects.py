@@ -5,8 +5,6 @@ operation declares its *subjects*: the paths of the plain endpoints for that dat
 refused if any of these paths is blocked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 It starts from the HTTP API's objects, which `registry.values.watch_types` then adapts.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping

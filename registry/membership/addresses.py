@@ -1,7 +1,5 @@
 """IP addresses in wire form: 4 or 16 bytes. Other agents compare them byte for byte."""
 
-from __future__ import annotations
-
 import ipaddress
 from functools import lru_cache
 from typing import TypeAlias

@@ -3,8 +3,6 @@
 Source: gossip.md, section 12.2.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re
@@ -203,7 +201,7 @@ def reconnect_timeout_ms(tags: Mapping[str, str], default_ms: int) -> int:
     """
     try:
         timeout_ms = parse_duration(tags[_RECONNECT_TIMEOUT_TAG]) // MILLISECOND
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return default_ms
     return max(timeout_ms, restart_grace_s(tags) * 1000)
 

@@ -17,11 +17,9 @@ numbers whose hashes collide.
 Source: gossip.md, section 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Sequence, Sized
 from functools import cache
-from typing import Annotated, Any, Generic, NoReturn, TypeAlias, TypeVar
+from typing import Annotated, Any, NoReturn, TypeAlias
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import msgspec
@@ -45,8 +43,6 @@ _ITEMS_MAX = 450_000
 
 #: The decoder copies its input, so it is fed this many bytes at a time.
 _PIECE_BYTES = 64 << 10
-
-_T = TypeVar("_T", bound=msgspec.Struct)
 
 
 def pack(value: Any) -> bytes:
@@ -234,10 +230,10 @@ class WireType(msgspec.Struct, frozen=True):
     omits_empty: bool = False
 
 
-class MapCodec(Generic[_T]):
+class MapCodec[T: msgspec.Struct]:
     """Converts a struct to a msgpack map and back. `given` sets the `WireType` of some fields."""
 
-    def __init__(self, kind: type[_T], **given: WireType) -> None:
+    def __init__(self, kind: type[T], **given: WireType) -> None:
         self._kind = kind
         self._fields: list[tuple[str, str, bytes, WireType]] = []
         self._order: list[bytes] = []
@@ -250,7 +246,7 @@ class MapCodec(Generic[_T]):
                 self._order += [key, wire.port_key] if wire.port_key else [key]
         self._sorted: dict[bytes, Any] = dict.fromkeys(sorted(self._order))
 
-    def read(self, value: Any) -> _T:
+    def read(self, value: Any) -> T:
         get = read_map(value, self._order).get
         values = [
             wire.read(name, get(key), get(wire.port_key))
@@ -260,7 +256,7 @@ class MapCodec(Generic[_T]):
         ]
         return self._kind(*values)
 
-    def write(self, struct: _T) -> dict[bytes, Any]:
+    def write(self, struct: T) -> dict[bytes, Any]:
         """Return the struct as a map, with the keys sorted as Consul sends them."""
         entries = self._sorted.copy()
         for attribute, _, key, wire in self._fields:
@@ -278,9 +274,9 @@ class MapCodec(Generic[_T]):
 _codec_of: Callable[[Any], MapCodec[Any]] = cache(MapCodec)
 
 
-def from_map(kind: type[_T], value: Any) -> _T:
+def from_map[T: msgspec.Struct](kind: type[T], value: Any) -> T:
     """Convert a received msgpack map to a `kind`. Raises `RemoteProtocolError`."""
-    struct: _T = _codec_of(kind).read(value)
+    struct: T = _codec_of(kind).read(value)
     return struct
 
 

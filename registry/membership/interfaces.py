@@ -23,8 +23,6 @@ not start with its length, so a `StreamBuffer` tells the shell when the message 
 Source: gossip.md, sections 2 to 7.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Protocol, TypeAlias
 

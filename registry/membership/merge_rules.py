@@ -3,8 +3,6 @@
 Source: gossip.md, section 12.3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ Each input first sets the time of both cores, and the outputs of both come in on
 performs them on a real network, `tests/support` on a simulated one.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from registry.membership.addresses import Address

@@ -1,7 +1,5 @@
 """The settings of one gossip pool."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping, Sequence
 from pathlib import Path

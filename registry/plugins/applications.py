@@ -1,7 +1,5 @@
 """Runs the Starlette routes and ASGI applications of a plugin on that plugin's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

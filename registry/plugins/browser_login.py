@@ -4,8 +4,6 @@ Only built-in features may return this type from `registry_login_types`, because
 on the leader's event loop, without isolation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 

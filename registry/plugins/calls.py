@@ -3,8 +3,6 @@
 `registry.agent.plugin_calls` sends them, and checks the caller's permissions.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

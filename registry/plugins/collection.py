@@ -1,17 +1,16 @@
 """Loads the plugins, and collects what their hooks contribute: check types, routes and so on."""
 
-from __future__ import annotations
-
 import difflib
 import inspect
 import logging
 import time
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import GenericAlias, MethodType, ModuleType
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast, override
 
 import msgspec
 import pluggy
@@ -64,10 +63,6 @@ FORMATS_HOOK = "registry_definition_sources"
 HOOK_NAMES = [name for name in hooks.__all__ if name.startswith("registry_")]
 _DECLARATIONS = {name: getattr(hooks, name) for name in HOOK_NAMES}
 _LIST_HOOKS = {"registry_permissions", *(rule.hook for rule in isolation.RULES.values())}
-
-T = TypeVar("T", bound=msgspec.Struct)
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class Plugins:
@@ -286,7 +281,7 @@ class Plugins:
                     judged[name] = self._read_settings(name, kind, {})
         return judged
 
-    def _read_settings(self, name: str, kind: type[T], given: object) -> T:
+    def _read_settings[T: msgspec.Struct](self, name: str, kind: type[T], given: object) -> T:
         """Convert settings in the plugin's thread, because their `__post_init__` is its code."""
         try:
             settings: T = self._records[name].invoker.call_now(
@@ -457,7 +452,9 @@ class Plugins:
 
         return call
 
-    def from_features(self, hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs) -> list[R]:
+    def from_features[**P, R](
+        self, hook: FeatureHook[P, R], *args: P.args, **kwargs: P.kwargs
+    ) -> list[R]:
         """Call a hook in each enabled feature that implements it, in order."""
         return [
             function(*args, **kwargs)
@@ -614,7 +611,7 @@ class Plugins:
 
     # -- internals
 
-    def _collect(self, kind: type[T]) -> list[T]:
+    def _collect[T: msgspec.Struct](self, kind: type[T]) -> list[T]:
         """The contributions of this type by all plugins, in order."""
         if kind not in self._contributions:
             if kind not in self._used_kinds:
@@ -622,7 +619,7 @@ class Plugins:
             self._contributions[kind] = self._gather(kind)
         return list(self._contributions[kind])
 
-    def _gather(self, kind: type[T]) -> list[T]:
+    def _gather[T: msgspec.Struct](self, kind: type[T]) -> list[T]:
         """Collect all plugins' contributions of one type, wrap them, and reject duplicate names.
 
         A plugin's hook is called again only after its settings were removed and added back.
@@ -646,7 +643,7 @@ class Plugins:
                     collected.append(item)
         return collected
 
-    def _contribution(
+    def _contribution[T: msgspec.Struct](
         self, hook: str, kind: type[T], record: PluginRecord, **arguments: Any
     ) -> list[T]:
         """Ask one plugin for its contributions. Empty if it fails or returns wrong types."""
@@ -728,6 +725,7 @@ def _wants_builtin(selection: PluginSelection, name: str) -> bool:
 
 
 class _Manager(pluggy.PluginManager):
+    @override
     def parse_hookimpl_opts(self, plugin: object, name: str) -> pluggy.HookimplOpts | None:
         """Look only at functions. pluggy would evaluate lazy objects such as Django's settings."""
         kind = type(inspect.getattr_static(plugin, name, None))
@@ -764,7 +762,10 @@ def _find_hooks(plugin: object, record: PluginRecord) -> pluggy.PluginManager | 
 
 def _needs_instance(caller: pluggy.HookCaller) -> bool:
     functions = (each.function for each in caller.get_hookimpls())
-    return any("self" in inspect.signature(each).parameters for each in functions)
+    return any(
+        "self" in inspect.signature(each, annotation_format=Format.STRING).parameters
+        for each in functions
+    )
 
 
 def _record_hook_errors(

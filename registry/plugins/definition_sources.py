@@ -4,8 +4,6 @@ Each reload reads all files, one after the other. So the time limits of several 
 and be spent again for each edit of any other file.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from pathlib import Path

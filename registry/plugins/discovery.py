@@ -1,7 +1,5 @@
 """Finds plugins: entry points of installed distributions, and files in plugin directories."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

@@ -9,16 +9,11 @@ The layers `state`, `server`, `agent` and `http` each declare one such hook, in 
 import only types. A fifth hook is needed even earlier: `registry.agent.consul_import`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Generic, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from typing import Any
 
 
-class FeatureHook(Generic[P, R]):
+class FeatureHook[**P, R]:
     """A hook with the parameters `P` and the result `R`. It is the decorator of its
     implementations, so mypy checks each of them."""
 
@@ -34,7 +29,7 @@ class FeatureHook(Generic[P, R]):
         return [each.function for each in implementations_in(plugin) if each.hook is self]
 
 
-class Implementation(Generic[P, R]):
+class Implementation[**P, R]:
     def __init__(self, hook: FeatureHook[P, R], function: Callable[P, R]) -> None:
         self.hook = hook
         self.function = function

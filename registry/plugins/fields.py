@@ -4,10 +4,9 @@ The structs there do not check their arguments. Without this module, a wrong val
 error only when it is used, long after the plugin was loaded and far from the plugin's code.
 """
 
-from __future__ import annotations
-
 import inspect
 import typing
+from annotationlib import Format
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from functools import cache
 from types import UnionType
@@ -45,7 +44,9 @@ def _call_error(function: Callable[..., object], arguments: object, result: obje
     if not isinstance(arguments, list):  # `Callable[..., T]`
         return None
     try:
-        inspect.signature(function, follow_wrapped=False).bind(*arguments)
+        inspect.signature(function, follow_wrapped=False, annotation_format=Format.STRING).bind(
+            *arguments
+        )
     except ValueError:  # some functions that are written in C have no signature
         return None
     except TypeError as error:

@@ -1,7 +1,5 @@
 """Runs the front ends of a plugin as supervised tasks on that plugin's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each plugin is called alone, in its own threads and with its own time limit. Opt
 plugin's function to those of other plugins would silently have no effect.
 """
 
-from __future__ import annotations
-
 import pluggy
 
 _ISOLATED = "each plugin is called alone, so it cannot see the results of other plugins"

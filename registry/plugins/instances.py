@@ -6,8 +6,6 @@ after the validation, and is created again at its first use. Only an async objec
 needs no second `create`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """Calls a plugin's functions in its threads, within limits of time and number."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -6,10 +6,9 @@ limit, and their calls and failures are recorded. Built-in features are not wrap
 end, has one line for each type of contribution.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cache, partial
 from numbers import Number
@@ -222,7 +221,7 @@ class IsolatedRunner:
     async def _call(self, method: Callable[..., Any], *arguments: Any) -> Any:
         """Call the runner. Errors become a `RegistryError`, whose text is the check's output."""
         try:
-            if "target" in inspect.signature(method).parameters:
+            if "target" in inspect.signature(method, annotation_format=Format.STRING).parameters:
                 method = partial(method, target=self.target)
             return await self._instance.call(
                 method, *arguments, limit_s=None, allowed_errors=(Exception,)

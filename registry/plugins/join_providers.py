@@ -1,7 +1,5 @@
 """Isolates discovery providers, and finds the one that a join string names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any

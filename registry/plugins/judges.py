@@ -1,7 +1,5 @@
 """Runs a plugin's judge of rollouts on that plugin's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Runs the leader tasks of a plugin as supervised tasks on that plugin's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any, Protocol, cast

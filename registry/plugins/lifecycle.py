@@ -1,7 +1,5 @@
 """Starts plugins, informs them about new settings, and stops them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

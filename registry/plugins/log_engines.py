@@ -1,7 +1,5 @@
 """Finds the log engines of the plugins by name, and opens their logs."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Wraps the login types of plugins, so that their failures cannot harm the agent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The metrics of a plugin: passes them from the plugin's threads to the agent's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -1,7 +1,5 @@
 """The record of one plugin: its state, its counts and its latest errors. `invoker` calls it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

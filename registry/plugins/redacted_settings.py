@@ -7,8 +7,6 @@ A field is secret if its type says so (`registry.hooks.Secret`), or if its name 
 and its value is not a number. `registry.redaction` hides the secrets in URLs.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from functools import lru_cache
@@ -84,7 +82,7 @@ def _value(value: object, depth: int) -> Any:
         return redact_urls(str(value))
     try:
         return msgspec.to_builtins(value)
-    except (TypeError, msgspec.ValidationError):
+    except TypeError, msgspec.ValidationError:
         return f"a value of type {type(value).__name__}"
 
 

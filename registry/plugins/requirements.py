@@ -3,8 +3,6 @@
 To install a plugin, pip replaces a package that the agent needs, and only prints a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache

@@ -1,7 +1,5 @@
 """Checks what a plugin's function returns, before the agent uses it."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -3,8 +3,6 @@
 If `wrap` fails, only the exception's type is reported, because its text may quote the data key.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Runs a plugin's self-check on that plugin's event loop."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from registry.errors import PluginError

@@ -1,7 +1,5 @@
 """Runs a plugin's protocol for the server port on that plugin's event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Protocol

@@ -1,12 +1,10 @@
 """Runs the service sources of plugins, and passes their lists to the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -18,7 +16,6 @@ from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.plugins")
 
-T = TypeVar("T")
 
 HOOK = "registry_service_sources"
 
@@ -116,7 +113,7 @@ class SourceTasks:
             more = "; …" if len(errors) > REPORTED_MAX else ""
             source.record.failed(HOOK, f"{len(errors)} skipped: {named}{more}")
 
-    async def _on_agent_loop(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _on_agent_loop[T](self, work: Coroutine[Any, Any, T]) -> T:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._agent_loop))
 
 

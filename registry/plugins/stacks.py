@@ -1,7 +1,5 @@
 """Finds the line of a plugin's code at which a thread or a task stands."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from types import FrameType

@@ -5,23 +5,17 @@ That does not hold for an exception of one server's store. A `StorageError` stop
 instead, so that its state never differs from the others'.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import Generic, TypeVar
 
 from registry.errors import Corrupt, DiskFull, PluginStoreError, RegistryError, StorageError
 from registry.plugins.record import PluginRecord
 from registry.storage.store import Batch, CachingStore, Snapshot, Staged, Store
 
-T = TypeVar("T")
-Wrapped = TypeVar("Wrapped", Store, Snapshot)
-
 #: These errors are no fault of the plugin, and have their own remedies.
 _WITH_REMEDY = (DiskFull, Corrupt)
 
 
-class _IsolatedReader(Generic[Wrapped]):
+class _IsolatedReader[Wrapped: (Store, Snapshot)]:
     """The methods that a store and its snapshots share. They run in the caller's thread."""
 
     def __init__(self, wrapped: Wrapped, record: PluginRecord, hook: str) -> None:
@@ -50,7 +44,7 @@ class _IsolatedReader(Generic[Wrapped]):
     def close(self) -> None:
         self._call(self._wrapped.close)
 
-    def _call(
+    def _call[T](
         self,
         method: Callable[..., T],
         *arguments: object,

@@ -1,7 +1,5 @@
 """The background tasks of a plugin. A supervised task that fails starts again after a pause."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

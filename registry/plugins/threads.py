@@ -8,8 +8,6 @@ Threads are started when they are needed, and idle workers end: an unused plugin
 Only a plain check or watch handler keeps its thread, as libraries like `sqlite3` require.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -21,7 +19,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any
+from typing import Any, override
 from weakref import WeakSet
 
 from registry.errors import Overloaded
@@ -59,6 +57,7 @@ class _PoolOfCall(ThreadPoolExecutor):
         super().__init__()
         self._fallback = fallback
 
+    @override
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         def run() -> Any:
             try:

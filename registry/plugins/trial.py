@@ -1,7 +1,5 @@
 """Tries the contributions of plugins without an agent, for `registry plugins check`."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 from collections.abc import Callable

@@ -5,15 +5,13 @@ own kind. The threads are daemons, because a hanging plugin must not keep the pr
 `concurrent.futures.ThreadPoolExecutor` joins its threads at exit, so its threads cannot be used.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, override
 
 from registry.errors import Overloaded
 
@@ -43,6 +41,7 @@ class Call(Future[Any]):
         self.began_at = time.monotonic()
         self.thread_id = threading.get_ident()
 
+    @override
     def cancel(self) -> bool:
         if self.abandoned_at is None and not self.done():
             self.abandoned_at = time.monotonic()

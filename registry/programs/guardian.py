@@ -22,8 +22,6 @@ before the command can send "stop". Only the command knows whether that has happ
 still ends what such a program has left running, until the command has sent "release".
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import json

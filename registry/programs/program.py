@@ -1,7 +1,5 @@
 """`Program`: starts a program under a guardian, and reports its end."""
 
-from __future__ import annotations
-
 import atexit
 import errno
 import json

@@ -18,8 +18,6 @@ Each message is a kind, the number of the run, and a value:
                     "ended" with the exit status, and last "closed", when the output has closed
 """
 
-from __future__ import annotations
-
 import errno
 import marshal
 import os

@@ -4,8 +4,6 @@ The kernel's error often misleads: "no such file" is also its answer for a scrip
 whose interpreter does not.
 """
 
-from __future__ import annotations
-
 import codecs
 import errno
 import json

@@ -1,7 +1,5 @@
 """Limits and timing of one Raft core."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.raft.messages import Era

@@ -16,8 +16,6 @@ Source: Ongaro thesis, chapters 3, 4, 6, 9.6; `consensus.md`, section 3, for wha
 before which message leaves.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -11,8 +11,6 @@ Two rules come before the usual ones (R-14):
 A request that is marked as a transfer overrides both: the leader itself asked for that campaign.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -3,8 +3,6 @@
 The caller has already checked the term and accepted the sender as leader.
 """
 
-from __future__ import annotations
-
 from registry.raft.invariants import InvariantViolated
 from registry.raft.messages import (
     AppendReply,

@@ -4,8 +4,6 @@ If a peer or a disk can cause the violation, the code raises `InvariantViolated`
 operator. If only a bug in this server can, an `assert` states the invariant.
 """
 
-from __future__ import annotations
-
 from registry.errors import RegistryError
 
 

@@ -9,8 +9,6 @@ earlier term can be mistaken for that of the current one (consensus.md, section 
 Source: Ongaro thesis, sections 3.5, 3.6.2, 4.1 to 4.3, 6.4, 10.2.1.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Literal

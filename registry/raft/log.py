@@ -11,8 +11,6 @@ driver says so (`mark_durable`). The tail keeps it until it has also been handed
 so that a steady server never reads entries back from the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -6,8 +6,6 @@ changes (R-42). The rules that depend on a leader's state (commit index, reachab
 of a learner) are in `registry.raft.leader`; this module has those that need only the list.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 

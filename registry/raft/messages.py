@@ -4,8 +4,6 @@ Every message has a sender, a receiver, the sender's term and the cluster id (R-
 tagged msgspec structs, sent as MessagePack. Receivers ignore unknown fields of newer versions.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import TypedDict
 

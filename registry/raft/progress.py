@@ -10,8 +10,6 @@
 Source: Ongaro thesis, sections 3.5 and 10.2.1.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from dataclasses import dataclass, field

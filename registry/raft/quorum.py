@@ -1,7 +1,5 @@
 """Majority arithmetic: pure functions on small collections of voters."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping, Sequence
 

@@ -14,8 +14,6 @@ election, because the quorum that answered refuses votes for T after hearing fro
 Source: Ongaro thesis, section 6.4 and 6.4.1.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

@@ -10,8 +10,6 @@
     answer reads           (each once applied >= its index)
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -5,8 +5,6 @@ This module also enforces the one rule for all votes and acknowledgements: a mes
 depends on data which is not durable yet leaves only after the sync (consensus.md, section 3).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ they still hear from this leader. That is why the lease ends with the first time
 rest of the term: a delayed one may start an election long after the transfer was given up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

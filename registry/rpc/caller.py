@@ -1,7 +1,5 @@
 """The client of an accepted connection, and how it has authenticated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

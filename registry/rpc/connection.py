@@ -1,11 +1,9 @@
 """The dialling side: one connection to a peer, shared by all callers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, cast, override
 
 from registry.errors import ConnectionLost, RemoteProtocolError, Unreachable
 from registry.rpc import stream
@@ -202,12 +200,14 @@ class Connection(asyncio.Protocol):
 
     # Called by the event loop
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self.opened_at = self.heard_at = self.used_at = self._asked_at = self._loop.time()
         self._transport.set_write_buffer_limits(high=SEND_BUFFER_BYTES)
         self._flush()
 
+    @override
     def data_received(self, data: bytes) -> None:
         self.heard_at = self._loop.time()
         self._pinged_at = None
@@ -225,6 +225,7 @@ class Connection(asyncio.Protocol):
             self._handle_frame(frame)
         self._flush()
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         if not self.has_ended:
             # A reset or a clean close comes from the peer. Any other error is a TCP timeout.
@@ -237,9 +238,11 @@ class Connection(asyncio.Protocol):
         else:
             self._end(str(error) if error else "the peer closed it")
 
+    @override
     def pause_writing(self) -> None:
         self._writable.clear()
 
+    @override
     def resume_writing(self) -> None:
         self._writable.set()
 

@@ -1,7 +1,5 @@
 """Tells a wrong setting from a server that stops or starts: only the wrong setting lasts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 #: Failures last if they go on for this long. A server that starts may need an election first.

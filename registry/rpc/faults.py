@@ -4,8 +4,6 @@ A fault has the name of the error's class and the names of its base classes. So 
 version can raise the nearest class that it knows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

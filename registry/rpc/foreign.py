@@ -6,8 +6,6 @@ own event loop, through a `ForeignConnection`, so its I/O and TLS do not hold up
 `registry.hooks.ServerConnection` documents the methods that the plugin uses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -17,7 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from registry.errors import LocalProtocolError, RegistryError, Rejected, RemoteProtocolError
 from registry.rpc.security import RpcSecurity
@@ -40,7 +38,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("registry.rpc")
 
-T = TypeVar("T")
 
 #: The most bytes read or written at a time.
 _CHUNK_BYTES = 64 << 10
@@ -241,7 +238,7 @@ class ForeignConnection:
                 await self._linger()
         except (Rejected, RemoteProtocolError) as error:
             refusal = str(error)
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             pass
         finally:
             self._unfinished.release()
@@ -335,7 +332,9 @@ class ForeignConnection:
             self._unfinished.resize(unfinished_bytes)
             self._unsent.resize(unsent_bytes)
 
-    async def call(self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
+    async def call[T](
+        self, size: int, work: Callable[[], Awaitable[T]], *, blocks: bool = False
+    ) -> T:
         self._validate_established()
         before = current_caller.set(self._session.path)
         urgency = Urgency.BLOCKING if blocks else Urgency.USUAL

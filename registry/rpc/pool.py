@@ -6,8 +6,6 @@ the caller can try another peer. A background task finds peers that fell silent 
 cut cable, a frozen process), and closes connections that were not used for long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The TLS and gossip key settings of an agent's RPC. `registry.rpc.encryption` applies them."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import ssl

@@ -14,8 +14,6 @@ input parsed, and are not read while they wait.
 A connection in another protocol is handed to a plugin (`foreign`), or refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -24,7 +22,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, cast, override
 
 from registry.errors import (
     ConfigError,
@@ -404,6 +402,7 @@ class _Session(asyncio.Protocol):
             self._flush()
         return pong
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._entered = self._server.add_session(self)
@@ -415,6 +414,7 @@ class _Session(asyncio.Protocol):
             self._server.settings.handshake_timeout_s, self._end_handshake
         )
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._heard_at = self._loop.time()
         if self._pong is not None:
@@ -507,10 +507,12 @@ class _Session(asyncio.Protocol):
         if self._entered and not (self._caller and self._caller.is_identified):
             memory.resize(size)
 
+    @override
     def pause_writing(self) -> None:
         self._is_writing_paused = True
         self._transport.pause_reading()
 
+    @override
     def resume_writing(self) -> None:
         self._is_writing_paused = False
         self._unsent.release()
@@ -552,6 +554,7 @@ class _Session(asyncio.Protocol):
             self._transport.abort()
             self.connection_lost(None)
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         """Cancel the handlers, and call the caller's `on_end` callbacks."""
         self._stream.close()

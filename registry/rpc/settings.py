@@ -1,7 +1,5 @@
 """The timeouts and limits of the RPC listener."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.rpc.security import RpcSecurity

@@ -20,8 +20,6 @@ and the connection must be closed. Unknown frames break the rules too: `Hello` n
 and agents of different formats do not talk to each other.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 

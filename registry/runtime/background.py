@@ -9,8 +9,6 @@ A single call of a C function cannot be interrupted. So encode, join and free la
 pieces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -18,13 +16,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
-from typing import IO, Final, TypeVar
+from typing import IO, Final, override
 
 from registry.errors import RegistryError
 from registry.runtime.pacing.admission import run_long
 from registry.runtime.tasks import shielded
-
-T = TypeVar("T")
 
 #: How long a computation runs before it sleeps. The event loop waits this long at most.
 SLICE_S: Final = 0.001
@@ -85,7 +81,9 @@ class Throttle:
     def _pause(self, worked_s: float) -> None:
         time.sleep(worked_s * (1.5 * len(_throttles) - 1))
 
-    def through(self, items: Iterable[T], *, items_per_look: int = _ITEMS_PER_LOOK) -> Iterator[T]:
+    def through[T](
+        self, items: Iterable[T], *, items_per_look: int = _ITEMS_PER_LOOK
+    ) -> Iterator[T]:
         """Yield `items`, and call `step` after every `items_per_look` of them."""
         rest = iter(items)
 
@@ -112,6 +110,7 @@ class UrgentThrottle(Throttle):
         super().__init__()
         self._others_s = 0.0  # the CPU time of all other threads
 
+    @override
     def _pause(self, worked_s: float) -> None:
         before_s, self._others_s = self._others_s, time.process_time() - time.thread_time()
         if self._others_s - before_s >= _NOTICED_S:
@@ -123,11 +122,12 @@ class Unthrottled(Throttle):
 
     __slots__ = ()
 
+    @override
     def step(self) -> None:
         """Never sleeps."""
 
 
-async def in_background(compute: Callable[[Throttle], T], *, is_urgent: bool = False) -> T:
+async def in_background[T](compute: Callable[[Throttle], T], *, is_urgent: bool = False) -> T:
     """Run `compute(throttle)` in a thread and return its result. It must call `Throttle.step`
     regularly.
 

@@ -1,7 +1,5 @@
 """Exponential back-off: the pause before a retry. Every loop whose pauses grow uses this module."""
 
-from __future__ import annotations
-
 import random
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Keys are ECDSA P-256. Keys and certificates are PEM text. This module loads slowly: import it late.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence
@@ -201,7 +199,7 @@ def chain_of(leaf: x509.Certificate, known: Sequence[x509.Certificate]) -> list[
 def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

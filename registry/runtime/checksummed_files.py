@@ -6,21 +6,16 @@ the checksum file is missing or invalid, the file is accepted and gets a new che
 checksum file exists, the file was deleted.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from registry.errors import Corrupt
 from registry.runtime.private_files import replace_private_file, sync_directory
 
 logger = logging.getLogger("registry.agent")
-
-T = TypeVar("T")
 
 
 def crc_path(path: Path) -> Path:
@@ -42,7 +37,7 @@ def checksum_error(path: Path, remedy: str) -> Corrupt:
     )
 
 
-def read_checksummed(
+def read_checksummed[T](
     path: Path, parse: Callable[[bytes], T], remedy: str, reset: str = ""
 ) -> T | None:
     """Return the parsed content, or None if the file does not exist.

@@ -4,8 +4,6 @@ It uses ISA-L, or zlib on a platform for which ISA-L has no wheel. The output de
 and on the processor. So never use this module for bytes that all servers must compute alike.
 """
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Reads the files of a release from a disk, and names the repository of a git clone."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess
@@ -9,7 +7,7 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, override
 
 from registry.errors import FilesError, file_error
 from registry.runtime.file_tree import EntryKind, FileTree, TreeEntry, TreePath, shown_path
@@ -56,6 +54,7 @@ class DiskTree(FileTree):
                     "If you mean that folder, name it by its own path"
                 )
 
+    @override
     def entries_of(self, folder: TreePath) -> Mapping[str, TreeEntry]:
         with (
             _fails_as("Error reading the directory", self._shown(folder)),
@@ -63,9 +62,11 @@ class DiskTree(FileTree):
         ):
             return {each.name: _entry_of(each) for each in entries}
 
+    @override
     def target_of(self, link: TreePath) -> Path:
         return self._real_root.joinpath(*link).readlink()
 
+    @override
     def content_of(self, file: TreePath) -> bytes:
         with _fails_as("Error reading a file", self._shown(file)):
             return self._real_root.joinpath(*file).read_bytes()

@@ -1,10 +1,8 @@
 """The agent's event loop. Importing this module raises `ImportError` without uvloop."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
-from typing import Any
+from typing import Any, override
 
 import uvloop
 
@@ -14,6 +12,7 @@ from registry.runtime.network_defaults import keep_alive
 class KeepaliveLoop(uvloop.Loop):
     """Turns on keepalive itself, because uvloop connects without Python's `socket` class."""
 
+    @override
     async def create_connection(self, *arguments: Any, **options: Any) -> Any:
         transport: Any  # uvloop declares a wrong type
         transport, protocol = await super().create_connection(*arguments, **options)

@@ -6,17 +6,13 @@ and `except Exception` misses a panic of a Rust library. So a plugin's code runs
 thread, and the agent takes its result with `result_of`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.errors import one_line
 from registry.redaction import redact_urls
-
-T = TypeVar("T")
 
 #: The subclasses of `Exception` that futures treat as signals.
 _SIGNALS = StopIteration, concurrent.futures.CancelledError
@@ -25,7 +21,7 @@ _UNPRINTABLE = "(its message cannot be shown)"
 _NO_SIGNALS = "only works in main thread of the main interpreter"
 
 
-def result_of(future: asyncio.Future[T] | concurrent.futures.Future[T]) -> T:
+def result_of[T](future: asyncio.Future[T] | concurrent.futures.Future[T]) -> T:
     """Return the result of a finished future, or raise its error as an ordinary `Exception`."""
     try:
         # `result` alone would return None for an exception that is false, as one of length 0 is.
@@ -40,7 +36,7 @@ def result_of(future: asyncio.Future[T] | concurrent.futures.Future[T]) -> T:
         raise with_message(error, message) from error.__cause__
 
 
-async def in_own_task(function: Callable[[], Awaitable[T]], *, name: str | None = None) -> T:
+async def in_own_task[T](function: Callable[[], Awaitable[T]], *, name: str | None = None) -> T:
     """Await `function()`, and raise its error like `result_of`.
 
     The function can neither fake nor swallow a cancellation of the calling task.

@@ -9,8 +9,6 @@ the queue tracks its *excess*: requests arrived minus requests started, since it
 checks the excess once per *round*, and is overloaded if the excess keeps reaching new highs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

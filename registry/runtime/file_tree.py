@@ -5,8 +5,6 @@ its links. `FileTree` resolves each link itself, one name at a time, in the list
 below the root. Only a regular file in such a listing is ever read.
 """
 
-from __future__ import annotations
-
 import enum
 import os
 import re

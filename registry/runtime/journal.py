@@ -1,7 +1,5 @@
 """Marks log lines with their level for systemd's journal (systemd.exec(5), sd-daemon(3))."""
 
-from __future__ import annotations
-
 import logging
 import os
 from typing import TextIO
@@ -31,6 +29,6 @@ def _is_journal(stream: TextIO) -> bool:
         return False
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return journal == f"{found.st_dev}:{found.st_ino}"

@@ -1,7 +1,5 @@
 """Reads `secrets.key_file`: one key per line, and comments after `#`."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from pathlib import Path
 

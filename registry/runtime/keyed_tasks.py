@@ -1,18 +1,14 @@
 """One supervised task per item of a set that can change at run time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from registry.runtime.supervisor import supervise
 
-T = TypeVar("T")
 
-
-class KeyedTasks(Generic[T]):
+class KeyedTasks[T]:
     """Runs `serve` for each item of the latest `replace`, while `run` is running.
 
     If an item is replaced by another item with the same name, the old task is cancelled, and ends

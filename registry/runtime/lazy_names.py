@@ -1,7 +1,5 @@
 """Lets a module export names that it imports only when they are first used (PEP 562)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 

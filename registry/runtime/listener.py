@@ -16,8 +16,6 @@ that. Opening connections are displaced first if they take more than an eighth o
   unread in a queue where clients take turns (a *lane* of `pacing.admission`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import select
@@ -27,7 +25,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 from weakref import WeakValueDictionary
 
 from registry.runtime import open_files
@@ -314,7 +312,7 @@ class Listener(Port):
                 return
             try:
                 sock, peer = self._socket.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 self._full_iterations = 0
                 return
             except OSError as error:
@@ -427,6 +425,7 @@ class StreamProtocol(asyncio.StreamReaderProtocol):
         super().__init__(asyncio.StreamReader(), partial(serve, accepted))
         self._accepted = accepted
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._accepted.release()
         super().connection_lost(exc)

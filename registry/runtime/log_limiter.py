@@ -1,7 +1,5 @@
 """Limits log lines whose cause a caller or a peer can repeat at will."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@ Python randomizes only the hashes of text and bytes. A sender can choose other k
 that building a map takes quadratic time.
 """
 
-from __future__ import annotations
-
 import msgpack  # type: ignore[import-untyped]
 import msgspec
 

@@ -6,8 +6,6 @@ the kernel prefers to kill a child: Kubernetes sets `memory.oom.group`, which ki
 The files that are read here are the kernel's, so no read waits for a disk.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ has chosen stays as it is. The package `registry_agent_client` cannot import thi
 repeats its values.
 """
 
-from __future__ import annotations
-
 import _ssl
 import os
 import socket
@@ -14,7 +12,7 @@ import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
-from typing import Any
+from typing import Any, override
 
 from registry.runtime import start_state
 
@@ -90,6 +88,7 @@ class _PlainContext(ssl.SSLContext):
     maximum_version = _with_plain_setter("maximum_version")
 
     @property  # type: ignore[misc]
+    @override
     def __class__(self) -> type[ssl.SSLContext]:  # type: ignore[override]
         """Let `isinstance(context, ssl.SSLContext)` stay true, which `start_tls` demands."""
         return ssl.SSLContext

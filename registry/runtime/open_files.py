@@ -5,8 +5,6 @@ limit (`registry.runtime.listener`). The rest is the reserve for the store, chec
 connections.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from typing import Final

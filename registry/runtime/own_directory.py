@@ -5,8 +5,6 @@ paths as they were given. So without this module, a late import or a helper proc
 link to the other build.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ A plugin may turn on the logging of all libraries, as with `logging.basicConfig`
 our own plugins use the same libraries, which then log URLs, headers and bodies with secrets.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

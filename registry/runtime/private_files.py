@@ -1,7 +1,5 @@
 """Directories and files that only the agent's user can read: they contain tokens and values."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

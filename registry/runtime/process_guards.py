@@ -5,8 +5,6 @@ not restrict a plugin's forked child. They prevent accidents, and are no defence
 plugin. `start_state` has the changes that the agent can ignore.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys
@@ -16,7 +14,7 @@ from functools import cache, partial, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
-from typing import Any, cast
+from typing import Any, cast, override
 
 
 def guard_process() -> None:
@@ -155,6 +153,7 @@ class _UnloadedFinder:
 
 
 class _PatcherLoader(SourceFileLoader):
+    @override
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         _PATCHERS[self.name](module)

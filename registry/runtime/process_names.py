@@ -4,8 +4,6 @@ A helper is a Python interpreter that runs one of our files. Under that name and
 health check such as `pgrep python` would find the helper, and pass although its program has died.
 """
 
-from __future__ import annotations
-
 #: `pgrep` reads `comm`. `pgrep -f` reads the memory of the arguments, whose bounds are fields 48
 #: and 49 of `stat` (proc(5)). Python has copied its arguments, so they can be overwritten.
 _RENAME = """

@@ -12,8 +12,6 @@ marked tenants leave one child to the others, if there are several.
 of another job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os
@@ -26,7 +24,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Final, TypeVar, TypeVarTuple, cast
+from typing import Final, TypeVarTuple, cast
 from weakref import WeakSet, WeakValueDictionary
 
 from msgspec import Raw, msgpack
@@ -38,7 +36,6 @@ from registry.runtime.sandbox_child import Job, Reply, decoders, over_limit, rec
 from registry.runtime.shares import CALL_BYTES, Budget
 from registry.runtime.tasks import shielded
 
-T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 CPU_S_MAX: Final = 5.0
@@ -61,7 +58,9 @@ _INHERITED: Final = ("HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONDONTWRITEBY
 _ERRORS: Final = {"invalid": InvalidInput, "over-limit": OverLimit, "bug": LocalProtocolError}
 
 
-async def in_sandbox(tenant: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def in_sandbox[*Arguments, T](
+    tenant: str, function: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T:
     """Return `function(*arguments)`, computed in a child process.
 
     The function must be defined at module level, and fully annotated with types that msgspec
@@ -208,7 +207,7 @@ class _Child:
             send(self._process.stdin, memory_bytes.to_bytes(8))
             send(self._process.stdin, job)
             return msgpack.decode(receive(self._process.stdout), type=Reply)
-        except (EOFError, BrokenPipeError):
+        except EOFError, BrokenPipeError:
             if (status := self._process.wait()) > 0:
                 raise ChildProcessError(f"{sys.executable} ended with status {status}") from None
         if status == -signal.SIGPROF:

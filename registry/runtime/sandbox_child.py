@@ -4,8 +4,6 @@ The child reads jobs from its standard input and runs one at a time. Each job is
 message with its memory limit. The module imports little, so that it starts fast.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import signal
@@ -77,7 +75,7 @@ def execute(job: Job) -> Reply:
         return Reply("over-limit" if isinstance(error, OverLimit) else "invalid", text)
     except RecursionError:
         return over_limit("nesting")
-    except (MemoryError, SystemError):  # C code that runs out of memory may raise SystemError
+    except MemoryError, SystemError:  # C code that runs out of memory may raise SystemError
         raise
     except Exception as error:
         return Reply("bug", _without_text(error))

@@ -9,8 +9,6 @@
 The main numbers are in troubleshooting.md, "Fair shares".
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging
@@ -21,7 +19,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from registry.errors import NoLeader, OutcomeUnknown, Overloaded
@@ -32,9 +30,6 @@ from registry.runtime.tasks import shielded
 
 logger = logging.getLogger("registry.runtime.shares")
 
-T = TypeVar("T")
-K = TypeVar("K")
-E = TypeVar("E", bound=Exception)
 
 #: A caller and its groups, widest first: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
 #: each level, so a caller gains little from using many addresses.
@@ -80,7 +75,7 @@ class Urgency(enum.IntEnum):
     BLOCKING = enum.auto()
 
 
-def error_for_caller(error: E) -> E | OutcomeUnknown:
+def error_for_caller[E: Exception](error: E) -> E | OutcomeUnknown:
     """Turn `Overloaded` into `OutcomeUnknown` if the request has already written something.
 
     `Overloaded` would promise the client that nothing has changed.
@@ -241,7 +236,7 @@ class Budget:
         finally:
             claim.release()
 
-    async def run(
+    async def run[T](
         self,
         caller: CallerPath,
         amount: int,
@@ -268,7 +263,7 @@ def expire(limit: asyncio.Timeout) -> None:
         limit.reschedule(0)
 
 
-class FairOrder(Generic[K]):
+class FairOrder[K]:
     """Chooses what a full store drops: the oldest key of the caller that stores the most."""
 
     def __init__(self) -> None:
@@ -323,7 +318,7 @@ class Slots:
         self.working: dict[CallerPath, int] = {}
         self.queue = FairQueue(wait_s_max)
 
-    async def run(
+    async def run[T](
         self,
         caller: CallerPath,
         kind: Hashable,
@@ -431,7 +426,7 @@ class CallBudget:
             Urgency.VITAL: Slots(WORKING_BYTES * scale // 2, VITAL_WAIT_S_MAX, 2 * CALL_BYTES),
         }
 
-    def run(
+    def run[T](
         self,
         size: int,
         work: Callable[[], Awaitable[T]],

@@ -4,17 +4,13 @@ The three methods differ in how late a caller may join. Each returns the result 
 raises its error. The callers own the work's task together: the last one to leave cancels it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from registry.runtime.tasks import result_within
-
-T = TypeVar("T")
 
 #: How many callers get the result per event loop iteration, since each then does some work.
 WOKEN_AT_ONCE: Final = 50
@@ -37,7 +33,7 @@ class SingleFlight:
     def __contains__(self, key: Hashable) -> bool:
         return key in self._open
 
-    async def join(
+    async def join[T](
         self,
         key: Hashable,
         work: Callable[[], Awaitable[T]],
@@ -65,7 +61,7 @@ class SingleFlight:
                 self._close(key, flight)
                 await asyncio.wait([flight.task])
 
-    async def together(self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
+    async def together[T](self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
         """Share only work that starts after this call, so the result cannot be outdated.
 
         All callers from the same iteration of the event loop share one run.
@@ -77,7 +73,7 @@ class SingleFlight:
 
         return await self.join(key, start)
 
-    async def queued(self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
+    async def queued[T](self, key: Hashable, work: Callable[[], Awaitable[T]]) -> T:
         """Like `together`, but runs never overlap. Callers during a run share the next run."""
 
         async def start() -> T:

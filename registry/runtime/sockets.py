@@ -1,7 +1,5 @@
 """Options of the socket behind an asyncio transport."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

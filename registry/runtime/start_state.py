@@ -5,8 +5,6 @@ before it loads plugins, and then asks this module instead of `os` and `sys`. In
 agent that is a part of another program, the functions return the current values.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -10,8 +10,6 @@ Tasks inherit their agent's `Supervisor` through the context. Outside an agent, 
 part, `supervise` raises every error but `Unavailable`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator

@@ -1,7 +1,5 @@
 """Safely reads gzipped tar files from untrusted sources."""
 
-from __future__ import annotations
-
 import gzip
 import tarfile
 import zlib

@@ -13,19 +13,14 @@ loop of this form uses `task_group`:
             logger.warning("beginning again: error=%s", error)
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import asynccontextmanager, suppress
 from importlib import import_module
 from types import ModuleType
-from typing import Any, TypeVar, cast
+from typing import Any, cast, override
 
 from registry.errors import Unavailable
-
-T = TypeVar("T")
-E = TypeVar("E", bound=BaseException)
 
 #: Fully imported modules. `sys.modules` also lists modules that a thread is still importing.
 _imported: dict[str, ModuleType] = {}
@@ -38,6 +33,7 @@ class _Group(asyncio.TaskGroup):
         super().__init__()
         self._children: set[asyncio.Task[Any]] = set()
 
+    @override
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         task = super().create_task(coro, **options)
         self._children.add(task)
@@ -76,7 +72,7 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
         raise cause from None
 
 
-def main_cause(error: E) -> E:
+def main_cause[E: BaseException](error: E) -> E:
     """Return the first error of a group, preferring any other error to an `Unavailable`.
 
     An error that is no group is returned as it is.
@@ -103,7 +99,7 @@ async def is_set_within(event: asyncio.Event, seconds: float | None) -> bool:
         return False
 
 
-async def result_within(future: asyncio.Future[T], seconds: float | None) -> T:
+async def result_within[T](future: asyncio.Future[T], seconds: float | None) -> T:
     """Await a future that has no other waiter. After `seconds`, fail it with `TimeoutError`."""
     if seconds is None:
         return await future
@@ -119,7 +115,7 @@ async def result_within(future: asyncio.Future[T], seconds: float | None) -> T:
         timer.cancel()
 
 
-def shielded(work: asyncio.Future[T]) -> asyncio.Future[T]:
+def shielded[T](work: asyncio.Future[T]) -> asyncio.Future[T]:
     """Return a future with the outcome of `work`. Cancelling it does not cancel `work`.
 
     Unlike `asyncio.shield` since Python 3.14, it logs no traceback if `work` fails after the
@@ -145,7 +141,7 @@ def shielded(work: asyncio.Future[T]) -> asyncio.Future[T]:
     return outcome
 
 
-async def wait_despite_cancellation(work: asyncio.Future[T]) -> T:
+async def wait_despite_cancellation[T](work: asyncio.Future[T]) -> T:
     """Wait for `work` and return its result, even if the caller is cancelled meanwhile.
 
     The cancellation is raised at the caller's next `await` instead, so the caller can first record
@@ -172,7 +168,7 @@ async def import_in_thread(name: str) -> ModuleType:
     return _imported[name]
 
 
-async def run_on(awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:
+async def run_on[T](awaitable: Awaitable[T], loop: asyncio.AbstractEventLoop) -> T:
     """Await `awaitable` on `loop`, from any event loop."""
     if asyncio.get_running_loop() is loop:
         return await awaitable

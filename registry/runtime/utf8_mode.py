@@ -1,7 +1,5 @@
 """Makes arguments, variables, file names and text files UTF-8 in every locale."""
 
-from __future__ import annotations
-
 import locale
 import os
 import sys

@@ -1,7 +1,5 @@
 """The wall clock in milliseconds, the unit of times in the replicated state."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from typing import Final

@@ -10,8 +10,6 @@ Each step uses only the parts of earlier steps:
     leader      the list of tasks that run while this server leads
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -9,8 +9,6 @@ answer, it treats the catalog as incomplete.
 A server that starts with its data neither asks nor waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -10,8 +10,6 @@ the leader has its cursor in the replicated state, saved at most once a second: 
 delivers the changes of that second again, but misses none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -14,8 +14,6 @@ of three servers are left. So followers also ask the leader for its clock.
 A leader that is not outvoted, or finds no successor, goes on by its own clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ Requests need only `Consensus`. `ClusterConsensus` adds the management of the cl
 `registry.raft.shell.driver.RaftDriver` implements both, and documents the errors of each call.
 """
 
-from __future__ import annotations
-
 from asyncio import Event, Future
 from collections.abc import Callable
 from typing import Any, Protocol

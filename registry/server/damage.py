@@ -4,8 +4,6 @@ Rows are decoded in many places, and the decoders raise their own errors. So the
 only when such an error ends a task.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from functools import partial

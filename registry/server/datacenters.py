@@ -10,15 +10,13 @@ Each datacenter has its own consensus: a write there changes only that datacente
 is returned unchanged, refusals and errors included.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from statistics import median
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -50,7 +48,6 @@ from registry.values.members import Member, MemberStatus
 
 logger = logging.getLogger("registry.server")
 
-T = TypeVar("T")
 
 #: Added to the time limit of a relayed call, for the network in both directions.
 _WAY_S = 1.0
@@ -123,7 +120,7 @@ class DatacenterClients:
         here = pool.coordinate(self._member_name)
         return nearest_first(shown, self.own, here or Coordinate())
 
-    async def ask_others(self, call: Call[T], limit_s: float) -> dict[str, T | RegistryError]:
+    async def ask_others[T](self, call: Call[T], limit_s: float) -> dict[str, T | RegistryError]:
         """Ask all other datacenters at once. Return the answer or the error of each, by name."""
 
         async def answer_of(name: str) -> T | RegistryError:
@@ -247,15 +244,17 @@ class RemoteBackend:
         self._datacenter = datacenter
         self._relay = relay
 
-    async def ask(self, call: Call[T], token: str = "") -> T:
+    async def ask[T](self, call: Call[T], token: str = "") -> T:
         waits_ms = int(call.takes_s * 1000)
         target = _RelayTarget(self._datacenter, self._relay, call.repeatable, waits_ms, call.need)
         return await call.send(with_token(target, token))
 
-    async def write(self, command: Command[T], token: str = "") -> T | Refused:
+    async def write[T](self, command: Command[T], token: str = "") -> T | Refused:
         return await self.ask(CommandCall(command=command), token)
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
+    async def read[T](
+        self, query: Query[T], options: ReadOptions, token: str = ""
+    ) -> ReadResult[T]:
         return await self.ask(QueryCall(query=query, options=options), token)
 
     def statistics(self) -> dict[str, dict[str, str]]:

@@ -1,7 +1,5 @@
 """The RPC handlers of a server: they decode the calls and encode the answers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sized
 from functools import partial

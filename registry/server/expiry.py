@@ -14,8 +14,6 @@ All timers are in one heap, with one entry for each session however often it is 
 Sessions that are due together are proposed in groups, so that they share the syncs of the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -1,7 +1,5 @@
 """What a built-in feature receives of a server, and what it can add to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """What a server needs of the agent that runs it, and what the agent can add to it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -109,7 +107,7 @@ async def try_write(proposal: Awaitable[object], logger: logging.Logger, action:
     """
     try:
         return not isinstance(await proposal, Refused)
-    except (NotLeader, StorageError):
+    except NotLeader, StorageError:
         raise
     except RegistryError as error:
         logger.warning("could not %s: error=%s", action, error)

@@ -10,8 +10,6 @@ A task that fails starts again alone. If the task is *essential*, the leader als
 without it, clients would rely on sessions, instances or tokens that should be gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ A timer starts when the leader applies the end of the session. A new leader cann
 a delay is left, so it starts each unfinished delay again. So does a restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

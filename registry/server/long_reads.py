@@ -10,12 +10,10 @@ that yields no row near the end of its slice. A list that is too large to keep a
 returned as pages, if the caller accepts them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -26,8 +24,6 @@ from registry.state.machine import StateMachine
 from registry.state.pages import Pages, encode_pages
 from registry.storage.store import Reader, Snapshot, range_after
 from registry.storage.throttled import ThrottledReader
-
-T = TypeVar("T")
 
 #: How long a read may take on the event loop. Encoding the answer takes the same time again.
 FIRST_SLICE_S: Final = 0.003
@@ -84,7 +80,7 @@ class FirstSlice:
         pairs = self._scan(start, stop, reverse=reverse, limit=limit)
         return pairs if limit == 1 else self.through(pairs)
 
-    def through(self, rows: Iterable[T]) -> Iterator[T]:
+    def through[T](self, rows: Iterable[T]) -> Iterator[T]:
         """Yield the rows. Raises `TakesLong` once the read has used up its time."""
         rest = iter(rows)
 
@@ -125,7 +121,7 @@ class _MovingReader:
     def __init__(self, store: Reader) -> None:
         self.first_slice = FirstSlice(store)
         self.background: ThrottledReader | None = None
-        self._open_scans: list[Generator[tuple[bytes, bytes], None, None]] = []
+        self._open_scans: list[Generator[tuple[bytes, bytes]]] = []
 
     def get(self, key: bytes) -> bytes | None:
         return (self.background or self.first_slice).get(key)
@@ -142,7 +138,7 @@ class _MovingReader:
             return self.background.scan(start, stop, reverse=reverse, limit=limit)
         last: tuple[bytes, bytes] | None = None
 
-        def on_store() -> Generator[tuple[bytes, bytes], None, None]:
+        def on_store() -> Generator[tuple[bytes, bytes]]:
             nonlocal last
             for last in self.first_slice.scan(start, stop, reverse=reverse, limit=limit):  # noqa: UP028
                 yield last
@@ -155,7 +151,7 @@ class _MovingReader:
         self._open_scans.append(first := on_store())
         return islice(chain(first, chain.from_iterable(on_snapshot())), limit)
 
-    def through(self, rows: Iterable[T]) -> Iterator[T]:
+    def through[T](self, rows: Iterable[T]) -> Iterator[T]:
         rest = iter(rows)
         for row in rest if self.background else self.first_slice.through(rest):
             yield row
@@ -173,7 +169,7 @@ class _MovingReader:
 LongReader = FirstSlice | ThrottledReader | _MovingReader
 
 
-class ResumableRead(Generic[T]):
+class ResumableRead[T]:
     """A read that yields rows. Its first slice runs in the constructor.
 
     Unless the read `is_complete` then, take a snapshot before the next `await`, and call `resume`.
@@ -239,7 +235,7 @@ async def answer_listing(
     return await read_on_snapshot(machine.snapshot(), finish)
 
 
-def list_or_pages(
+def list_or_pages[T](
     kind: type[Query], rows: Iterable[T], reader: ThrottledReader, from_loop: int = 0
 ) -> list[T] | Pages[T]:
     """Collect the rows: as pages if they are large, else as they are. Empties a given list.
@@ -258,7 +254,7 @@ def list_or_pages(
     return kept
 
 
-async def read_on_snapshot(snapshot: Snapshot, read: Callable[[ThrottledReader], T]) -> T:
+async def read_on_snapshot[T](snapshot: Snapshot, read: Callable[[ThrottledReader], T]) -> T:
     """Run `read` on a snapshot in the background and return its result. Closes the snapshot."""
     try:
         return await in_background(lambda throttle: read(ThrottledReader(snapshot, throttle)))
@@ -266,7 +262,7 @@ async def read_on_snapshot(snapshot: Snapshot, read: Callable[[ThrottledReader],
         snapshot.close()
 
 
-async def answer_on_snapshot(
+async def answer_on_snapshot[T](
     query: Query[T],
     snapshot: Snapshot,
     *,
@@ -295,7 +291,7 @@ async def answer_on_snapshot(
     return await read_on_snapshot(snapshot, read)
 
 
-def _drained(items: list[T]) -> Iterator[T]:
+def _drained[T](items: list[T]) -> Iterator[T]:
     """Yield the items and free each one on the way: freeing all at once would block the process."""
     items.reverse()
     while items:

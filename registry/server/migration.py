@@ -5,8 +5,6 @@ The leader checks the servers, creates the new log, lets each server read it, an
 `registry/raft/external_log/DESIGN.md` explains the seal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

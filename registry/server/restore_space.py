@@ -4,8 +4,6 @@ A full disk stops a server, and a restore fills the disks of all servers at once
 also the way out of a disaster, so only a server that reports too little space can prevent it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import shutil

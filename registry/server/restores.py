@@ -5,8 +5,6 @@ before it proposes the switch, so that no server gets a state that it cannot use
 pieces of an abandoned restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -4,14 +4,12 @@
 the request, and `registry.server.peers.forwarding` the way to the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 import msgspec
 
@@ -33,19 +31,19 @@ from registry.state.freeze import FREEZE_TOPIC, Freeze
 from registry.state.limits import validate_command
 from registry.state.machine import StateMachine
 
-T = TypeVar("T")
-
 #: After a hand-over to Consul's servers, clients need about this long to find those servers.
 SUCCESSORS_KNOWN_S = 0.3
 
 
 class LocalReads(Protocol):
-    def read(self, query: Query[T], options: ReadOptions, token: str) -> Awaitable[ReadResult[T]]:
+    def read[T](
+        self, query: Query[T], options: ReadOptions, token: str
+    ) -> Awaitable[ReadResult[T]]:
         """Answer from this server's state, or raise `NotLeader`."""
 
 
 class LocalCalls(Protocol):
-    def answer(self, call: Call[T], token: str) -> Awaitable[T]:
+    def answer[T](self, call: Call[T], token: str) -> Awaitable[T]:
         """Check a call and answer it. Raises `NotLeader` if only the leader can."""
 
 
@@ -54,7 +52,7 @@ class WriteRouter(msgspec.Struct, frozen=True):
     forwarding: Forwarding
     machine: StateMachine
 
-    async def write(self, command: Command[T], token: str = "") -> T | Refused:
+    async def write[T](self, command: Command[T], token: str = "") -> T | Refused:
         """Propose a command on the leader; holds the request while there is no leader (R-67).
 
         A command is tried again if it was refused before it was appended, or is `repeatable`.
@@ -77,12 +75,12 @@ class WriteRouter(msgspec.Struct, frozen=True):
         await self._hold_while_frozen(before)
         return await self._on_leader(command, token)
 
-    def write_here(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
+    def write_here[T](self, command: Command[T], token: str) -> Awaitable[T | Refused]:
         """Like `write`, for a command that was forwarded already. Raises `NotLeader`."""
         validate_command(command)
         return self.here.write(command, token)
 
-    def _on_leader(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
+    def _on_leader[T](self, command: Command[T], token: str) -> Awaitable[T | Refused]:
         answer = partial(self.here.write, command, token)
         return self.forwarding.to_leader(CommandCall(command=command), answer, token=token)
 
@@ -107,7 +105,9 @@ class ReadRouter(msgspec.Struct, frozen=True):
     count: Callable[[int], None]
     before_forwarding: Callable[[], Awaitable[None]]
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
+    async def read[T](
+        self, query: Query[T], options: ReadOptions, token: str = ""
+    ) -> ReadResult[T]:
         """Answer from this server if the consistency mode allows it, else from the leader."""
         self.count(1)
         asked_at_s = time.monotonic()
@@ -137,7 +137,7 @@ class CallRouter(msgspec.Struct, frozen=True):
     here: LocalCalls
     forwarding: Forwarding
 
-    async def ask(self, call: Call[T], token: str = "") -> T:
+    async def ask[T](self, call: Call[T], token: str = "") -> T:
         """Answer a call here, or forward it if only the leader can answer.
 
         Raises `NotLeader` if another server has forwarded the call here by mistake.

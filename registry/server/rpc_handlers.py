@@ -4,8 +4,6 @@
 `NotLeader` if this server does not lead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial
@@ -224,7 +222,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
         try:
             async with asyncio.timeout(ANSWER_TIMEOUT_S / 2):
                 await self.consensus.read_barrier(consistent=True)
-        except (Unavailable, TimeoutError):
+        except Unavailable, TimeoutError:
             return False
         return True
 

@@ -4,8 +4,6 @@ A write takes these steps: `routing` brings it to the leader, `writing` checks, 
 it, and consensus syncs, commits and applies it. `reading.reads` describes reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -11,8 +11,6 @@ entry as if its command had failed. The file is read at each start. It may stay,
 term never identify another entry.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Decides whether a server without a leader may hand out its own state as a backup."""
 
-from __future__ import annotations
-
 from registry.errors import IncompleteState, NotServing
 from registry.server.consensus import ClusterConsensus
 from registry.state.cluster import cluster_identity

@@ -3,7 +3,7 @@
 Only its certificate can be queried: its key leaves the servers only in a snapshot.
 """
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -22,6 +22,7 @@ class AgentAuthority(msgspec.Struct, frozen=True, kw_only=True):
     certificate: str
     key: str
 
+    @override
     def __repr__(self) -> str:
         return "AgentAuthority(hidden)"
 
@@ -41,6 +42,7 @@ class CreateAuthority(Command[bool], frozen=True, kw_only=True, tag="authority-c
 
     authority: AgentAuthority
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         if _TABLE.get(tx, _KEY) is not None:
             return False
@@ -60,6 +62,7 @@ class GetAuthorityCertificate(
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, str | None]:
         # The authority never changes, so a constant index will do. It is 2, because clients see the
         # index 1 while there is no authority.

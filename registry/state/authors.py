@@ -3,8 +3,6 @@
 `apply` depends on the constants here, so changing them needs a new feature level.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -9,16 +9,14 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
 from typing import (
-    TYPE_CHECKING,
     Any,
     ClassVar,
     Final,
-    Generic,
     NamedTuple,
     Protocol,
-    TypeVar,
     get_args,
     get_origin,
+    override,
 )
 
 import msgspec
@@ -33,18 +31,6 @@ from registry.state.topics import Topic
 from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
 from registry.storage.store import Reader
 from registry.values.fields.bounds import TimeMs
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    #: The type of a result. A bare `Query`, `Command` or `ReadResult` has the result `object`: code
-    #: can pass it on, but not look into it. (`typing` has defaults only from Python 3.13.)
-    T_co = typing_extensions.TypeVar("T_co", covariant=True, default=object)
-else:
-    T_co = TypeVar("T_co", covariant=True)
-T = TypeVar("T")
-Row = TypeVar("Row")
-_Record = TypeVar("_Record", bound=msgspec.Struct)
 
 _INDEX_PREFIX = STATE + encode_parts("index")
 
@@ -167,7 +153,7 @@ class Transaction(Overlay):
         """Whether anything has been written, other than the named indexes."""
         return not all(key.startswith(_INDEX_PREFIX) for _, key, _ in self.batch().operations)
 
-    def with_indexes(self, new: _Record, old: Any) -> _Record:
+    def with_indexes[Record: msgspec.Struct](self, new: Record, old: Any) -> Record:
         """`new` with this command's ModifyIndex, and the CreateIndex of `old` if not None."""
         created = self.index if old is None else old.create_index
         return msgspec.structs.replace(new, create_index=created, modify_index=self.index)
@@ -210,9 +196,7 @@ class CatalogListener(Listener):
     """A `Listener` that runs only if the command changed a node, service or check."""
 
 
-class Command(
-    msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, omit_defaults=True
-):
+class Command[T = object](msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
     """One change of the state. A `Command[T]` has a result of type `T`, unless it is refused.
 
     `apply` must depend on nothing but the command and the transaction, so that all servers reach
@@ -261,6 +245,7 @@ class Command(
     #: Whether an unknown token is treated as having no permissions, instead of being refused.
     ignores_token: ClassVar[bool] = False
 
+    @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         if "apply" in vars(cls):
@@ -277,11 +262,11 @@ class Command(
         """Return the part of the result that the token may see. `value` may be a `Refused`."""
         return value
 
-    def stamped(self, now_ms: int) -> "Command[T_co]":
+    def stamped(self, now_ms: int) -> Command[T]:
         """A copy with the leader's wall-clock time and fresh ids filled in."""
         return msgspec.structs.replace(self, now_ms=now_ms)
 
-    def apply(self, tx: Transaction) -> "T_co | Refused":
+    def apply(self, tx: Transaction) -> T | Refused:
         raise NotImplementedError
 
 
@@ -338,7 +323,7 @@ class CachePolicy(msgspec.Struct, frozen=True, kw_only=True):
     names_secret: Callable[[Any], object] = lambda query: False
 
 
-class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, omit_defaults=True):
+class Query[T = object](msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
     """One read. The answer depends only on the query and the state.
 
     A `Query[T]` has a value of type `T`, which includes None and `Refused` if `run` returns them.
@@ -382,6 +367,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
     #: The ACL resources, such as "node", whose rules can hide rows of the result (see `may_hide`).
     filtered_by: ClassVar[tuple[Resource, ...]] = ()
 
+    @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         if cls.__module__ != __name__ and vars(cls).keys() & {"run", "run_as", "rows", "rows_as"}:
@@ -441,7 +427,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
         """The key prefixes that need the permission `list` with `acl.enable_key_list_policy`."""
         return ()
 
-    def under_key_list_policy(self) -> "Query[T_co]":
+    def under_key_list_policy(self) -> Query[T]:
         """Return the query to run when `acl.enable_key_list_policy` is on.
 
         The returned query may ask for fewer keys than this one, to avoid being denied.
@@ -460,7 +446,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
         """
         return False
 
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, T_co]:
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, T]:
         """Like `run`, but return only what the token may see.
 
         This default filters the finished value, which suits a single record. A query that scans
@@ -472,7 +458,7 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
             return index, value
         return index, self.visible(permissions, value)
 
-    def run(self, reader: Reader) -> tuple[int, T_co]:
+    def run(self, reader: Reader) -> tuple[int, T]:
         """Return `(index, value)`, unfiltered. Subclasses override this, `run_as`, or both."""
         return self.run_as(ALL_PERMISSIONS, reader)
 
@@ -480,14 +466,14 @@ class Query(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, tag=True, 
         return self.waits_for
 
 
-class DiscoveryQuery(Query[T_co], frozen=True, kw_only=True):
+class DiscoveryQuery[T = object](Query[T], frozen=True, kw_only=True):
     """Base class of queries for nodes and services. A response header shows their consistency."""
 
     tells_consistency: ClassVar[bool] = True
     filtered_by: ClassVar[tuple[Resource, ...]] = ("node", "service")
 
 
-class Rows(Generic[Row]):
+class Rows[Row]:
     """An iterator over a long answer. `index` is valid after the last item was read."""
 
     __slots__ = ("_items", "index")
@@ -500,13 +486,14 @@ class Rows(Generic[Row]):
         self.index = yield from self._items
 
 
-class Listing(Query[list[Row]], frozen=True, kw_only=True):
+class Listing[Row](Query[list[Row]], frozen=True, kw_only=True):
     """A query whose answer is a list of any length. `rows` yields the items one by one."""
 
     def rows(self, reader: Reader) -> Generator[Row, None, int]:
         """Yield the items and return the index, which may depend on all of them."""
         return self.rows_as(ALL_PERMISSIONS, reader)
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[Row]]:
         rows = Rows(self.rows(reader))
         value = list(rows)
@@ -519,6 +506,7 @@ class Listing(Query[list[Row]], frozen=True, kw_only=True):
             yield from self.visible(permissions, [row])
         return rows.index
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Row]]:
         rows = Rows(self.rows_as(permissions, reader))
         value = list(rows)
@@ -546,17 +534,17 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     takes_pages: bool = False
 
 
-class ReadResult(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, weakref=True):
+class ReadResult[T = object](msgspec.Struct, frozen=True, kw_only=True, weakref=True):
     """An answer, and the values for its response headers."""
 
     index: int
-    value: T_co
+    value: T
     known_leader: bool = True
     last_contact_ms: int = 0
     mode: ReadMode = "default"  # the consistency mode that was used
     filtered: Filtered = Filtered.NO
 
-    def with_value(self, value: T) -> "ReadResult[T]":
+    def with_value[New](self, value: New) -> ReadResult[New]:
         """Return a copy with another value, which may have another type."""
         untyped: ReadResult[Any] = self
         return msgspec.structs.replace(untyped, value=value)
@@ -565,10 +553,10 @@ class ReadResult(msgspec.Struct, Generic[T_co], frozen=True, kw_only=True, weakr
 class ReadQuery(Protocol):
     """A function that answers any query."""
 
-    def __call__(self, query: Query[T], options: ReadOptions, /) -> Awaitable[ReadResult[T]]: ...
+    def __call__[T](self, query: Query[T], options: ReadOptions, /) -> Awaitable[ReadResult[T]]: ...
 
 
 class WriteCommand(Protocol):
     """A function that executes any command, and returns its result or its refusal."""
 
-    def __call__(self, command: Command[T], /) -> Coroutine[Any, Any, T | Refused]: ...
+    def __call__[T](self, command: Command[T], /) -> Coroutine[Any, Any, T | Refused]: ...

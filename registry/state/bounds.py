@@ -9,8 +9,6 @@ may have accepted an entry of the log. Other servers may have applied that entry
 must reach the same state.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import typing

@@ -18,8 +18,6 @@ written later from a snapshot, a limited number at a time (`note_deleted`). Unti
 before the missing rows. After a crash in between, the span starts after that deletion.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterator

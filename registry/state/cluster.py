@@ -5,10 +5,8 @@ copy of production never mixes with production. The data keeps its `origin`, so 
 recognize a primary that was rebuilt from its snapshot.
 """
 
-from __future__ import annotations
-
 import uuid
-from typing import Annotated, ClassVar, Final, Self
+from typing import Annotated, ClassVar, Final, Self, override
 
 import msgspec
 from msgspec.structs import replace
@@ -61,9 +59,11 @@ class CreateIdentity(Command[None], tag="cluster-create", frozen=True, kw_only=T
 
     authorize = servers_only
 
+    @override
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, id=str(uuid.uuid4()))
 
+    @override
     def apply(self, tx: Transaction) -> None:
         known = cluster_identity(tx)
         if not known.id:
@@ -80,6 +80,7 @@ class RaiseIndexes(Command[None], tag="cluster-raise-indexes", frozen=True, kw_o
     is_slow = True  # applied alone, so that the next entry sees the new index offset
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         known = last_indexes(tx)
         if not known.rebuilt_index and known.restore_index == 1:
@@ -100,6 +101,7 @@ class PassFormerIndex(Command[None], tag="cluster-pass-former-index", frozen=Tru
     is_slow = True  # applied alone, so that the next entry sees the new index offset
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         if self.index >= (known := last_indexes(tx)).floor:
             _save_indexes(tx, known.raised(tx.index, above=self.index))
@@ -116,6 +118,7 @@ class TrustPrimary(Command[None], tag="cluster-trust-primary", frozen=True, kw_o
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         _save(tx, replace(cluster_identity(tx), primary_origin=self.primary_origin))
 
@@ -132,5 +135,6 @@ class GetOrigin(Query[str], tag="cluster-origin", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, str]:
         return 0, cluster_identity(reader).origin

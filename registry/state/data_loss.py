@@ -5,9 +5,7 @@ Meanwhile catalog reads wait, and agents keep their cached results. A restore or
 starts this period, and the leader ends it with `MarkComplete` (`registry.server.cluster.resync`).
 """
 
-from __future__ import annotations
-
-from typing import Final, Literal
+from typing import Final, Literal, override
 
 import msgspec
 from msgspec.structs import replace
@@ -52,6 +50,7 @@ class MarkIncomplete(Command[None], tag="catalog-mark-cold", frozen=True, kw_onl
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         if not self.cause == last_loss(tx).cause == "rebuild":
             loss = DataLoss(cause=self.cause, index=tx.index, is_incomplete=True)
@@ -66,6 +65,7 @@ class MarkComplete(Command[None], tag="catalog-mark-warm", frozen=True, kw_only=
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         loss = last_loss(tx)
         if loss.is_incomplete and loss.index == self.loss_index:

@@ -4,8 +4,6 @@ The digests cover the whole replicated key range, which must be equal on all ser
 index. Servers of different versions compare their digests, so the computation must never change.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import struct

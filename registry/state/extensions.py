@@ -1,7 +1,5 @@
 """The hook with which a built-in feature adds tables, commands and queries to the state."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import ModuleType
 

@@ -9,9 +9,7 @@ a backup. Refused clients get the "no leader" error, so they retry. The leader's
 the freeze ends they restart as after an election, so sessions and leases get a full TTL.
 """
 
-from __future__ import annotations
-
-from typing import Final, Literal
+from typing import Final, Literal, override
 
 import msgspec
 
@@ -64,6 +62,7 @@ class SetFreeze(Command[Freeze], tag="freeze-set", frozen=True, kw_only=True):
     is_rate_limited = False
     authorize = needs("operator", "write")
 
+    @override
     def apply(self, tx: Transaction) -> Freeze | Refused:
         if self.cas_index not in (None, freeze_of(tx).modify_index):
             return CHANGED
@@ -80,6 +79,7 @@ class GetFreeze(Query[Freeze], tag="freeze-get", frozen=True, kw_only=True):
     authorize = needs("operator", "read")
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Freeze]:
         freeze = freeze_of(reader)
         return freeze.modify_index, freeze

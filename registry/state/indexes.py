@@ -4,8 +4,6 @@ Clients remember indexes, but a new Raft log starts at 1 and cannot jump. So the
 offset to log indexes. A timestamp would not do, because many clients read indexes into 32 bits.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,9 +1,8 @@
 """Queries that list or count the keys under a prefix. `kv` explains the index of a listing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from operator import itemgetter
+from typing import override
 
 import msgspec
 
@@ -63,15 +62,19 @@ class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         return [self.prefix]
 
+    @override
     def may_hide(self, permissions: Permissions) -> bool:
         return permissions.hides_some("key", self.prefix)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and permissions.hides_all("key", self.prefix)
 
+    @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[KvPair, None, int]:
         # Do not scan a hidden prefix: the timing would let a client guess keys letter by letter.
         is_hidden = permissions.hides_all("key", self.prefix)
@@ -115,6 +118,7 @@ class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
         highest = max([entry.modify_index for _, entry in pairs], default=0)
         return prefix_index(reader, self.prefix, highest), pairs
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)
 
@@ -134,15 +138,19 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         return [self.prefix]
 
+    @override
     def may_hide(self, permissions: Permissions) -> bool:
         return permissions.hides_some("key", self.prefix)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and permissions.hides_all("key", self.prefix)
 
+    @override
     def rows_as(
         self,
         permissions: Permissions,
@@ -192,5 +200,6 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
         at = key.find(self.separator, len(self.prefix))
         return key if at < 0 else key[: at + len(self.separator)]
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_prefix_topic(self.prefix),)

@@ -27,11 +27,9 @@ and `KvEndDelay` ends it for all keys of the session at once. Their rows in `kv-
 nothing, and are removed with the tombstones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -47,7 +45,6 @@ from registry.state.base import (
     Command,
     Query,
     ReadResult,
-    T_co,
     Transaction,
     max_index,
 )
@@ -634,7 +631,7 @@ class KeyWrite(msgspec.Struct, frozen=True, gc=False):
     session: str = ""  # only for "lock" and "unlock"
 
 
-class KeyCommand(Command[T_co], frozen=True, kw_only=True):
+class KeyCommand[T = object](Command[T], frozen=True, kw_only=True):
     """Base class of clients' KV writes. Validators and guards inspect its `key_writes`."""
 
     def key_writes(self) -> Sequence[KeyWrite]:
@@ -654,9 +651,11 @@ class KvSet(KeyCommand[bool], tag="kv-set", frozen=True, kw_only=True):
     has_dry_run = True
     authorize = needs("key", "write", "key")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("set", self.key, self.value, self.flags),)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         set_key(tx, self.key, self.value, self.flags)
         return True
@@ -677,9 +676,11 @@ class KvCas(KeyCommand[bool], tag="kv-cas", frozen=True, kw_only=True):
     timer = "kvs.apply"
     authorize = needs("key", "write", "key")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("cas", self.key, self.value, self.flags),)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         return cas_key(tx, self.key, self.value, self.flags, self.index) is not None
 
@@ -694,9 +695,11 @@ class KvDelete(KeyCommand[bool], tag="kv-delete", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("delete", self.key),)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         delete_key(tx, self.key)
         return True
@@ -713,9 +716,11 @@ class KvDeleteCas(KeyCommand[bool], tag="kv-delete-cas", frozen=True, kw_only=Tr
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("delete-cas", self.key),)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         return delete_key_cas(tx, self.key, self.index)
 
@@ -730,9 +735,11 @@ class KvDeleteTree(KeyCommand[bool], tag="kv-delete-tree", frozen=True, kw_only=
     has_size_limits = False
     authorize = needs("key", "write-tree", "prefix")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("delete-tree", self.prefix),)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         delete_tree(tx, self.prefix)
         return True
@@ -747,6 +754,7 @@ class KvRelease(Command[int], tag="kv-release", frozen=True, kw_only=True):
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> int:
         room = RELEASED_MAX
         for row, raw in list(rows_under(tx, _RELEASES, limit=RELEASED_MAX)):
@@ -770,6 +778,7 @@ class KvEndDelay(Command[None], tag="kv-end-delay", frozen=True, kw_only=True):
     level = TIMED_DELAYS_LEVEL
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         if self.session == DATED_DELAYS:
             tx.delete_range(_DELAYS, prefix_stop(_DELAYS) or b"")
@@ -787,6 +796,7 @@ class KvPurge(Command[int], tag="kv-reap", frozen=True, kw_only=True):
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> int:
         stop = _EXPIRY + encode_u64(self.now_ms + 1)
         rows = [key for key, _ in tx.scan(_EXPIRY, stop, limit=PURGE_MAX)]
@@ -838,10 +848,12 @@ class KvGet(Query[KvEntry | None], tag="kv-get", frozen=True, kw_only=True):
     authorize = needs("key", "read", "key")
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, KvEntry | None]:
         entry = get_entry(reader, self.key)
         return (_missing_index(reader, self.key) if entry is None else entry.modify_index), entry
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv_topic(self.key),)
 

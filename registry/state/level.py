@@ -14,9 +14,7 @@ behaviour, so that all servers switch at the same log entry. A server stops if t
 exceeds its own.
 """
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 from registry.errors import FINISH_COMMAND, OtherFormat
 from registry.state.acl.declarations import needs, servers_only
@@ -29,7 +27,7 @@ from registry.values.fields.bounds import Unsigned
 from registry.values.fields.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
-FEATURE_LEVEL: Final = 6
+FEATURE_LEVEL: Final = 7
 
 #: The oldest level whose rules this version has. A server refuses the clusters, log entries and
 #: snapshots of lower levels. It still reads the rows that they have left in the state.
@@ -116,6 +114,7 @@ class RaiseLevel(Command[bool], tag="state-level", frozen=True, kw_only=True):
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         if error := _level_error(self.to):
             raise OtherFormat(f"entry {tx.index}: {error}")
@@ -133,6 +132,7 @@ class FinishUpgrade(RaiseLevel, tag="finish-upgrade", frozen=True, kw_only=True)
     level = 3
     authorize = needs("operator", "write")
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         before = state_level(tx)
         # An older version cannot read this command in the log, so the level must keep it out.

@@ -3,8 +3,6 @@
 A server's own tasks are not limited, and neither is `apply`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final

@@ -5,11 +5,9 @@ session ends, its keys cannot be locked during its lock delay (`sessions`). An e
 causes no delay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby, islice
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -91,9 +89,11 @@ class KvLock(KeyCommand[bool], tag="kv-lock", frozen=True, kw_only=True):
     timer = "kvs.apply"
     authorize = needs("key", "write", "key")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("lock", self.key, self.value, self.flags, self.session),)
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = kv.entry_to_change(tx, self.key)  # may release a lock and start its delay
         if kv.is_lock_delayed(tx, self.key, tx.now_ms):
@@ -115,9 +115,11 @@ class KvUnlock(KeyCommand[bool], tag="kv-unlock", frozen=True, kw_only=True):
     has_size_limits = False
     authorize = needs("key", "write", "key")
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return (KeyWrite("unlock", self.key, self.value, self.flags, self.session),)
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         entry = unlock_key(tx, self.key, self.value, self.flags, self.session)
         return entry if isinstance(entry, Refused) else entry is not None
@@ -139,6 +141,7 @@ class HeldLocks(Query[list[Held]], tag="kv-held-locks", frozen=True, kw_only=Tru
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Held]]:
         locks: Iterator[tuple[str, bytes]]
         if self.session:
@@ -152,5 +155,6 @@ class HeldLocks(Query[list[Held]], tag="kv-held-locks", frozen=True, kw_only=Tru
             found.append(Held(session, len(keys) + sum(1 for _ in rows), keys))
         return kv.table_index(reader), found
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (kv.session_locks_topic(self.session) if self.session else kv.LOCKS_TOPIC,)

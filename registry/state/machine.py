@@ -6,8 +6,6 @@ after a crash the state equals a prefix of the log, and the applied index tells 
 `StateMachine.apply`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import cache
@@ -154,7 +152,7 @@ def _known_tag(raw: bytes) -> str | None:
     """The tag of an encoded command, or None if this version does not know it."""
     try:
         tag = _tag_decoder.decode(raw).type
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None
     return tag if SCHEMA.has_command(tag) else None
 
@@ -369,7 +367,7 @@ class StateMachine:
                 listeners = SCHEMA.listeners if tx.catalog_changes else SCHEMA.general_listeners
                 for listener in listeners:
                     listener(tx)
-        except (StorageError, OSError, ComputationCancelled):
+        except StorageError, OSError, ComputationCancelled:
             raise  # a problem of this server, so it must not become the command's result
         except (MemoryError, RecursionError) as error:
             # Stop instead of refusing: a server with more memory or stack may apply the command.

@@ -1,12 +1,10 @@
 """The base class of queries about what a server keeps in memory, beside its store."""
 
-from __future__ import annotations
-
-from typing import Protocol
+from typing import Protocol, override
 
 from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import validate_declared
-from registry.state.base import Query, T_co
+from registry.state.base import Query
 from registry.state.recent import RecentChanges
 from registry.state.topics import TopicHub
 from registry.storage.store import Reader
@@ -24,20 +22,21 @@ class StateMemory(Protocol):
     def reader(self) -> Reader: ...
 
 
-class MemoryQuery(Query[T_co], frozen=True, kw_only=True):
+class MemoryQuery[T = object](Query[T], frozen=True, kw_only=True):
     """A query about what a server keeps in memory, not in the store. `find` replaces `run`."""
 
+    @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         validate_declared(cls, Query, "authorize", "visible")
 
-    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, T_co]:
+    def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, T]:
         """Return `(index, value)`. `cluster_id` is the cluster of the server."""
         raise NotImplementedError
 
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
-    ) -> tuple[int, T_co]:
+    ) -> tuple[int, T]:
         """Like `find`, but return only what the token may see."""
         index, value = self.find(memory, cluster_id)
         return index, self.visible(permissions, value)

@@ -1,6 +1,6 @@
 """The operators' settings for autopilot, shared by all servers."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -68,6 +68,7 @@ class SetAutopilot(Command[bool], frozen=True, kw_only=True, tag="operator-autop
     is_rate_limited = False
     authorize = needs("operator", "write")
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         known = AUTOPILOT.get(tx, _KEY)
         # For unset settings, clients may have seen 0 or `UNSET_INDEX`.
@@ -91,6 +92,7 @@ class GetAutopilot(
     authorize = needs("operator", "read")
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, AutopilotRecord | None]:
         record = AUTOPILOT.get(reader, _KEY)
         return (record.modify_index if record else 0), record

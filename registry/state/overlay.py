@@ -11,8 +11,6 @@ A range of any size is deleted in one step. The overlay stores the bounds of del
 hide keys of the store but not changes, so `delete_range` first deletes the changes in the range.
 """
 
-from __future__ import annotations
-
 import bisect
 import heapq
 from collections.abc import Iterator

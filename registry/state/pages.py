@@ -7,17 +7,15 @@ one.
 Each page is a complete encoded list of rows with about `PAGE_BYTES`. A single row may be larger.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
-from typing import Any, Final, Generic, Self
+from typing import Any, Final, Self
 
 import msgspec
 
 from registry.runtime.background import Throttle
-from registry.state.base import Query, T_co
+from registry.state.base import Query
 from registry.state.results import value_decoder
 
 #: Decoding and formatting a page of this size takes about a millisecond.
@@ -33,7 +31,7 @@ _encoder = msgspec.msgpack.Encoder()
 split_page = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
-class Pages(Generic[T_co]):
+class Pages[T = object]:
     """A long result of a query of type `kind`, held as encoded pages. Reading consumes them."""
 
     __slots__ = ("_decode", "pieces")
@@ -52,17 +50,17 @@ class Pages(Generic[T_co]):
         other.pieces = self.pieces.copy()
         return other
 
-    def rows(self) -> Iterator[T_co]:
+    def rows(self) -> Iterator[T]:
         """Yield the rows. Each page is freed after it was read."""
         while self.pieces:
             yield from self.decode(self.pieces.popleft())
 
-    def decode(self, piece: bytes) -> list[T_co]:
+    def decode(self, piece: bytes) -> Sequence[T]:
         """The rows of one page."""
-        rows: list[T_co] = self._decode(msgspec.Raw(piece))
+        rows: list[T] = self._decode(msgspec.Raw(piece))
         return rows
 
-    def read_all(self, throttle: Throttle) -> list[T_co]:
+    def read_all(self, throttle: Throttle) -> list[T]:
         """All rows as one list."""
         return list(throttle.through(self.rows()))
 

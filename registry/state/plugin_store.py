@@ -5,9 +5,7 @@ the plugin NAME need the `key` permissions for `_plugins/NAME/`, although they a
 store.
 """
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -76,9 +74,11 @@ class StoreWrite(Command[bool], tag="plugin-store-write", frozen=True, kw_only=T
     value: bytes | None = None
     index: Unsigned | None = None
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", rule_prefix(self.plugin), "write")
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         old = _ENTRIES.get(tx, self.plugin, self.key)
         if self.index not in (None, old.modify_index if old else 0):
@@ -114,9 +114,11 @@ class StoreGet(Query[StoreEntry | None], tag="plugin-store-get", frozen=True, kw
     authorize = _authorize_read
     visible = unfiltered
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic(self.plugin),)
 
+    @override
     def run(self, reader: Reader) -> tuple[int, StoreEntry | None]:
         entry = _ENTRIES.get(reader, self.plugin, self.key)
         return _usage(reader, self.plugin).modify_index, entry
@@ -131,9 +133,11 @@ class StoreList(Query[list[StoreEntry]], tag="plugin-store-list", frozen=True, k
     authorize = _authorize_read
     visible = unfiltered
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic(self.plugin),)
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[StoreEntry]]:
         start = encode_part(self.prefix).removesuffix(SEPARATOR)
         rows = rows_under(reader, _ENTRIES.key(self.plugin), start)

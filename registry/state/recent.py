@@ -10,8 +10,6 @@ index is older than the table, the client must read everything again. The query 
 `recent_queries`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator

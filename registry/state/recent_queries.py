@@ -1,11 +1,9 @@
 """The query about recent changes, which `registry.state.recent` remembers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from itertools import compress
-from typing import Final, cast
+from typing import Final, cast, override
 
 import msgspec
 
@@ -63,12 +61,15 @@ class ChangedAfter(MemoryQuery[Changed], tag="changed-after", frozen=True, kw_on
     authorize = any_token
     visible = unfiltered
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         return [part.name for part in self.parts if part.kind == "prefix"]
 
+    @override
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, Changed]:
         return self.find_as(ALL_PERMISSIONS, memory, cluster_id)
 
+    @override
     def find_as(
         self, permissions: Permissions, memory: StateMemory, cluster_id: str
     ) -> tuple[int, Changed]:
@@ -93,6 +94,7 @@ class ChangedAfter(MemoryQuery[Changed], tag="changed-after", frozen=True, kw_on
             for part, names in memory.recent.after_each(self.index, self.parts, keys_max).items()
         }
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (LEADERSHIP, *(topic for part in self.parts for topic in _topics_of(part)))
 

@@ -3,9 +3,8 @@
 The plaintexts stay the same, so this creates no config release and wakes no blocking read.
 """
 
-from __future__ import annotations
-
 import hashlib
+from typing import override
 
 import msgspec
 
@@ -37,6 +36,7 @@ class Reencrypt(Command[bytes], tag="secrets-reencrypt", frozen=True, kw_only=Tr
     # `acl:write` could create a token that reads those keys.
     authorize = needs("acl", "write")
 
+    @override
     def apply(self, tx: Transaction) -> bytes:
         for table in SECRET_TABLES:
             for new in self.ciphertexts:

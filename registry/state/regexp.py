@@ -11,8 +11,6 @@ a very long time. RE2 reads each byte of the text once, but that alone does not 
 Neither can be interrupted, so `Pattern` estimates both costs first, and raises `TooLarge`.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cached_property, lru_cache
 from typing import Any

@@ -5,13 +5,11 @@ or query needs no code here. Any result can be a `Refused` instead. Only the row
 need a special form: they are records of several types, which MessagePack does not distinguish.
 """
 
-from __future__ import annotations
-
 import functools
 import types
 import typing
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -20,8 +18,6 @@ from registry.state.base import Command, Listing, Query, Refused
 from registry.state.txn import KvResult, TxnError, TxnOutcome
 from registry.values.catalog import Check, Node, Service
 from registry.values.fields.annotations import return_type
-
-T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -70,7 +66,7 @@ def encode_envelope(value: bytes) -> bytes:
     return _encoder.encode(_Envelope(None, msgspec.Raw(value)))
 
 
-def decode_result(kind: type[Command[T] | Query[T]], raw: bytes) -> T | Refused:
+def decode_result[T](kind: type[Command[T] | Query[T]], raw: bytes) -> T | Refused:
     """The decoded result of a command or query of type `kind`.
 
     Raises `Corrupt` if it is invalid.

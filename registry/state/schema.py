@@ -9,20 +9,16 @@ The parts of a module are found by their types, so their names do not matter: su
 and `ConsulRecords`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cached_property
 from types import ModuleType
-from typing import Any, TypeVar, Union
+from typing import Any, Union
 
 import msgspec
 
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Listener, NeededStep, Query, Transaction
 from registry.state.secret_rows import SECRET_TABLES, SecretRows
-
-T = TypeVar("T")
 
 
 class Schema:
@@ -75,7 +71,7 @@ class Schema:
         return any(_tag(kind) == tag for kind in self.commands)
 
 
-def declared_in(modules: Iterable[ModuleType], kind: type[T]) -> list[T]:
+def declared_in[T](modules: Iterable[ModuleType], kind: type[T]) -> list[T]:
     """Return the modules' variables of type `kind`, in order and without duplicates."""
     values = (value for module in modules for value in vars(module).values())
     return list({id(value): value for value in values if isinstance(value, kind)}.values())

@@ -1,13 +1,11 @@
 """Types with which a feature declares and reads the rows that hold its encrypted secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 import msgspec
 
-from registry.state.base import Query, T_co, Transaction
+from registry.state.base import Query, Transaction
 
 #: The name under which the index of the last write of a secret is stored. That index is 0 if the
 #: state has never held a secret.
@@ -24,11 +22,12 @@ class SecretValue(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     plain: bytes = b""
     sealed: bytes = b""
 
+    @override
     def __repr__(self) -> str:
         return "SecretValue(…)"
 
 
-class SecretsQuery(Query[T_co], frozen=True, kw_only=True):
+class SecretsQuery[T = object](Query[T], frozen=True, kw_only=True):
     """Base class of features' queries for secrets. They return `{name: (key, SecretValue)}`.
 
     The server decrypts each secret if the token has `read-secret` on its key. The query must not

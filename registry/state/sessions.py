@@ -18,11 +18,9 @@ Ids are UUIDs; lookups ignore their case and dashes. Lookups by node or check ig
 catalog.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -211,12 +209,15 @@ class SessionCreate(Command[Session], tag="session-create", frozen=True, kw_only
     rpc_name = "Session.Apply"
     timer = "session.apply"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_on_node(permissions, reader, "session", self.node, "write")
 
+    @override
     def stamped(self, now_ms: int) -> SessionCreate:
         return msgspec.structs.replace(self, now_ms=now_ms, id=str(uuid.uuid4()))
 
+    @override
     def apply(self, tx: Transaction) -> Session | Refused:
         session = tx.with_indexes(msgspec.convert(self, Session, from_attributes=True), None)
         if refused := _session_refusal(tx, session):
@@ -254,6 +255,7 @@ class SessionDestroy(Command[bool], tag="session-destroy", frozen=True, kw_only=
     timer = "session.apply"
     authorize = _writes_session
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         session = find_session(tx, self.id)
         if isinstance(session, Refused):
@@ -288,6 +290,7 @@ class SessionRenew(Command[Session | None], tag="session-renew", frozen=True, kw
     has_size_limits = False  # not needed: an id that is not a UUID never reaches the log
     authorize = _writes_session
 
+    @override
     def apply(self, tx: Transaction) -> Session | Refused | None:
         session = find_session(tx, self.id)
         if isinstance(session, Session):
@@ -308,15 +311,18 @@ class SessionInfo(Query[list[Session] | Refused], tag="session-info", frozen=Tru
     authorize = any_token
     visible = rows_where(_may_read)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and self.may_hide(permissions)
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[Session] | Refused]:
         session = find_session(reader, self.id)
         if isinstance(session, Refused):
             return 0, session
         return max_index(reader, _INDEX), [session] if session is not None else []
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return () if loose_uuid_error(self.id) else (_session_topic(_normalized_id(self.id)),)
 
@@ -330,6 +336,7 @@ class SessionList(Query[list[Session]], tag="session-list", frozen=True, kw_only
     authorize = any_token
     visible = rows_where(_may_read)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
         return max_index(reader, _INDEX), self.visible(permissions, SESSIONS.scan(reader))
 
@@ -344,13 +351,16 @@ class SessionsOfNode(Query[list[Session]], tag="session-node", frozen=True, kw_o
     authorize = any_token
     visible = rows_where(_may_read)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and hides_name(permissions, "session", self.node)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
         found = sessions_of_node(reader, self.node)
         return max_index(reader, _INDEX), self.visible(permissions, found)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (node_sessions_topic(self.node),)
 
@@ -363,6 +373,7 @@ class SessionsWithTtl(Query[list[Session]], tag="session-ttl-list", frozen=True,
     authorize = any_token
     visible = rows_where(_may_read)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
         found = (session for session in SESSIONS.scan(reader) if session.ttl_ns)
         return max_index(reader, _INDEX), self.visible(permissions, found)

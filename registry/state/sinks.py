@@ -3,7 +3,7 @@
 They are replicated, so that a new leader continues where the last one stopped.
 """
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -38,6 +38,7 @@ class AdvanceSink(Command[bool], frozen=True, kw_only=True, tag="sink-advance"):
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         known = _TABLE.get(tx, self.name)
         # Never move backwards, unless the stored cursor is beyond the current index. Such a cursor

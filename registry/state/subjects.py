@@ -11,8 +11,6 @@ so changing the topics that a command touches needs a new feature level.
 KV keys need no rows, because entries and tombstones have their own indexes.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

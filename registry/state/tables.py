@@ -1,11 +1,9 @@
 """Typed tables in the byte store. Each has a key prefix and one type of records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 from os.path import commonprefix
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,10 +18,8 @@ from registry.storage.keys import (
 )
 from registry.storage.store import Reader, prefix_stop
 
-T = TypeVar("T", bound=msgspec.Struct)
 
-
-class Table(Generic[T]):
+class Table[T: msgspec.Struct]:
     """Records of one type under `s<name>00 00<key>`, in key order.
 
     The key consists of parts, encoded by `registry.storage.keys`. If the parts are in the order of

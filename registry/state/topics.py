@@ -9,14 +9,10 @@ A wait for a key prefix is stored by prefix. To find it, a touched key is cut to
 waiting prefix has.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Generic, Self, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Self
 
 #: A topic is (kind, name), such as ("service", "web"). KV keys are bytes. Topics get sorted, so all
 #: names of one kind must have the same type.
@@ -78,7 +74,7 @@ class Waiter:
         self._waiters.remove(self, self.topics)
 
 
-class TopicIndex(Generic[T]):
+class TopicIndex[T]:
     """Maps topics to items, such as waiters or cache entries, and notifies them of changes.
 
     `touch` is called for each item of a published topic, perhaps repeatedly. `touch_all` is called

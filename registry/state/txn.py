@@ -5,13 +5,11 @@ all operations are validated one by one, for example for a missing name or a loc
 are valid do they run, in order; each sees the changes of the earlier ones.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from itertools import chain, starmap
-from typing import Annotated, Any, Final, Literal, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple, override
 
 import msgspec
 from msgspec.structs import replace
@@ -238,6 +236,7 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
     timer = "txn.apply"
     visible = _visible_results
 
+    @override
     def key_writes(self) -> Sequence[KeyWrite]:
         return [
             KeyWrite(op.verb, op.key, op.value, op.flags, op.session)
@@ -247,6 +246,7 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
             if isinstance(op, KvOperation) and op.verb in _KV_WRITES
         ]
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         # Gets need no token, and every server would keep their results while it applies them.
         if not any(map(is_write, self.operations)):
@@ -260,6 +260,7 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
         hidden = (at for at, op in enumerate(self.operations) if _is_hidden(permissions, op))
         return replace(self, hidden=tuple(hidden)) if state_level(reader) >= _HIDDEN_LEVEL else self
 
+    @override
     def apply(self, tx: Transaction) -> TxnOutcome:
         # First release any locks that ended sessions still have on these keys.
         if kv.has_ended_locks(tx):
@@ -305,9 +306,11 @@ class TxnRead(Query[TxnOutcome], tag="txn-read", frozen=True, kw_only=True):
     authorize = _authorize_each
     visible = _visible_results
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return any(_is_hidden(permissions, op) for op in self.operations)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TxnOutcome]:
         if len(self.operations) > OPERATIONS_MAX:
             return 0, TxnOutcome(errors=(TxnError(OPERATIONS_MAX, TOO_MANY),))
@@ -577,6 +580,7 @@ class _Target(NamedTuple):
     set: Callable[[Transaction, Any], Refused | None]
     delete: Callable[..., None]
 
+    @override
     def __str__(self) -> str:
         """The name in error texts: `node "a"`, `check "b" on node "a"`."""
         names = " on node ".join(map(quote, reversed(self.key)))

@@ -8,8 +8,6 @@ of a virtual machine) keeps it too, so such copies are not detected.
 Inode numbers would not work: file systems reuse those of deleted files.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -16,8 +16,6 @@ A deleted range needs only a *flush*, which writes out the memtable without the 
 jump over the range's keys in older tables.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Stores the format version (`values.wire.format`) in a new store, and checks it on opening."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from registry.errors import Corrupt, DamagedStore, OtherFormat

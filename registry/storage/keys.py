@@ -10,8 +10,6 @@ inside a part is written as `00 01`. So keys sort by their parts in order, and n
 confused with the beginning of the next.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

@@ -13,12 +13,11 @@ starts a new epoch: a page of an earlier epoch is copied before it is changed. S
 one pointer per page, and later writes copy only the pages that they change.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
+from typing import override
 from weakref import WeakSet
 
 from registry.errors import StorageError
@@ -268,6 +267,7 @@ class MemoryStore(_View):
         self._snapshots.add(snapshot)
         return snapshot
 
+    @override
     def close(self) -> None:
         for snapshot in list(self._snapshots):
             snapshot.close()

@@ -1,7 +1,5 @@
 """The disk space that snapshots and backups leave free, because a full disk stops a server."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Final

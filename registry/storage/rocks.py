@@ -33,8 +33,6 @@ Only this module imports rocksdict, which raises bare `Exception`s with RocksDB'
 translated to our errors here.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -5,8 +5,6 @@ a server cannot skip it without differing from the others. So a key that the sto
 stop the server, and again at each restart.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from registry.errors import DiskFull

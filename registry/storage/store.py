@@ -5,8 +5,6 @@ Keys and values are `bytes`; keys are ordered bytewise. Only the event loop's th
 `docs/contributors/architecture.md` for the reasons.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Protocol, runtime_checkable
 

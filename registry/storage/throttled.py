@@ -1,14 +1,9 @@
 """Slows down a thread's reads of a snapshot, so that the event loop gets most of the CPU time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from registry.runtime.background import Throttle
 from registry.storage.store import Reader, Snapshot
-
-T = TypeVar("T")
 
 
 class ThrottledReader:
@@ -36,11 +31,11 @@ class ThrottledReader:
         pairs = self._snapshot.scan(start, stop, reverse=reverse, limit=limit)
         return self.through(pairs)
 
-    def through(self, rows: Iterable[T]) -> Iterator[T]:
+    def through[T](self, rows: Iterable[T]) -> Iterator[T]:
         return self.throttle.through(rows)
 
 
-def through(reader: Reader, rows: Iterable[T]) -> Iterable[T]:
+def through[T](reader: Reader, rows: Iterable[T]) -> Iterable[T]:
     """Iterate over `rows`, with pauses for the event loop if `reader` is throttled."""
     paced: Callable[[Iterable[T]], Iterable[T]] = getattr(reader, "through", iter)
     return paced(rows)

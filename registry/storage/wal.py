@@ -17,8 +17,6 @@ All numbers are little-endian. Sequence numbers have no gaps, within a log and f
 batch without operations uses none.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

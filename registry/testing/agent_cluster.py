@@ -5,8 +5,6 @@ restarts: the connections of the other agents take their local ports from 127.0.
 macOS has only 127.0.0.1, so there the agents differ only in their ports.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -3,8 +3,6 @@
 An agent in the test's own process needs none of this, because pytest captures its log.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import weakref

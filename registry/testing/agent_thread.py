@@ -6,8 +6,6 @@
 The plugins are objects of the test, so the test can read their attributes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator, Mapping, Sequence

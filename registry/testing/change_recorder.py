@@ -1,7 +1,5 @@
 """A change sink that records its deliveries, for tests."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Literal

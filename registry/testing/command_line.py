@@ -1,7 +1,5 @@
 """Helpers for tests of commands: their outcome, and an HTTP server with fixed answers."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -11,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import TracebackType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from registry.testing.process import AgentProcess
 
@@ -99,6 +97,7 @@ class Stub:
                 self.end_headers()
                 self.wfile.write(answer)
 
+            @override
             def handle(self) -> None:
                 with suppress(ConnectionError):  # a command may close the connection early
                     super().handle()
@@ -109,6 +108,7 @@ class Stub:
 
             do_GET = do_PUT = do_POST = do_DELETE = handle_any
 
+            @override
             def log_message(self, format: str, *args: object) -> None:
                 """Keep standard error free of request logs, since tests check it."""
 

@@ -1,12 +1,10 @@
 """A backend that commits immediately: the state machine without Raft, for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.calls.base import Call
 from registry.calls.cluster import (
@@ -35,8 +33,6 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
 from registry.values.reporting.publisher import Publisher
-
-T = TypeVar("T")
 
 
 class AlwaysLeader:
@@ -111,15 +107,17 @@ class InstantBackend:
             DumpCall: self._dump,
         }
 
-    async def write(self, command: Command[T], token: str = "") -> T | Refused:
+    async def write[T](self, command: Command[T], token: str = "") -> T | Refused:
         stamped = command.stamped(int(time.time() * 1000))
         result: T | Refused = await self._consensus.submit(encode_command(stamped))
         return result
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str = "") -> ReadResult[T]:
+    async def read[T](
+        self, query: Query[T], options: ReadOptions, token: str = ""
+    ) -> ReadResult[T]:
         return await self._reads.read(query, options)
 
-    async def ask(self, call: Call[T], token: str = "") -> T:
+    async def ask[T](self, call: Call[T], token: str = "") -> T:
         if type(call) not in self.answers:  # like a server without the feature
             raise UnknownMethod(f"unknown RPC method {call.method!r}")
         answer: T = self.answers[type(call)](call)

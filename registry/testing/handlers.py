@@ -1,7 +1,5 @@
 """HTTP handlers without a server: takes requests, and returns complete responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

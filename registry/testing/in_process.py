@@ -7,8 +7,6 @@ It is the agent that `registry agent -dev` runs, without signal handlers and log
 takes everything that a configuration file can contain, including settings of plugins.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

@@ -4,8 +4,6 @@ A condition such as `lambda: count(agent) == 3` returns only False. So its last 
 and the message gets the result of `count`.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys
@@ -14,6 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from operator import attrgetter
 from types import FrameType, SimpleNamespace
+from typing import override
 
 _CHARACTERS_MAX = 1000
 
@@ -59,6 +58,7 @@ class LastSeen:
                 if not callable(value):
                     yield name, value
 
+    @override
     def __str__(self) -> str:
         values = self._values | dict(self._named_values())
         return "".join(f"\n  last seen: {name} = {_short(value)}" for name, value in values.items())

@@ -14,8 +14,6 @@ use new names and close the logs; they can share one running engine. They cannot
 or cut its connections: the plugin's own tests must show durability and reconnection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid

@@ -1,7 +1,5 @@
 """The simplest log engine that meets the contract: in memory, for servers in one process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """An HTTP client for tests of servers without TLS."""
 
-from __future__ import annotations
-
 import ssl
 
 import httpx

@@ -5,8 +5,6 @@ ports at random, two tests would sooner or later get the same one. So all test p
 share one counter, and a port is reused only after thousands of others.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

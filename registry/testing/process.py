@@ -1,7 +1,5 @@
 """Agents in real processes, for tests of crashes, signals, ports and command lines."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

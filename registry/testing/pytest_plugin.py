@@ -14,8 +14,6 @@ The report of a failed test shows what each agent logged during that test, even 
 belongs to a fixture with a wider scope.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs the HTTP API on a free port, backed by an `AgentFacade` whose parts the test chooses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import cache

@@ -12,8 +12,6 @@ name because a second process must open the store too: the durability test write
 the process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

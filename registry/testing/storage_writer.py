@@ -7,8 +7,6 @@ of the values varies, so that log records span blocks. Writes continue while a t
 process prints a number after a sync that began after the write of that batch.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

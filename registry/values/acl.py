@@ -1,8 +1,6 @@
 """The objects of access control: tokens, policies and roles."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 import msgspec
 
@@ -126,6 +124,7 @@ class Token(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
+    @override
     def __repr__(self) -> str:
         return f"Token(accessor_id={self.accessor_id!r})"  # keeps the secret out of logs
 

@@ -1,7 +1,5 @@
 """The objects of the catalog: nodes, services and checks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from socket import AF_INET, AF_INET6, inet_pton
@@ -103,7 +101,7 @@ def ip_of(text: str) -> bytes | None:
         if ":" in text:
             return inet_pton(AF_INET6, text.partition("%")[0]).removeprefix(bytes(10) + b"\xff\xff")
         return inet_pton(AF_INET, text)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

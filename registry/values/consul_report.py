@@ -1,8 +1,6 @@
 """The report of a snapshot's conversion from or to Consul: what is kept, skipped or refused."""
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -43,6 +41,7 @@ class Finding(msgspec.Struct, rename="pascal"):
         """Whether a user would miss these records, if they are skipped."""
         return self.kind not in _NO_LOSS
 
+    @override
     def __str__(self) -> str:
         more = ", …" if self.count > len(self.names) else ""
         names = f" ({', '.join(map(quote, self.names))}{more})" if self.names else ""

@@ -5,8 +5,6 @@ access link), all in seconds. Source: Dabek et al., "Vivaldi", SIGCOMM 2004, wit
 adjustment terms.
 """
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -4,8 +4,6 @@
 durations are integers of nanoseconds, as in the API's JSON.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.enums import InitialStatus, WatchKind

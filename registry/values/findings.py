@@ -1,7 +1,5 @@
 """The results of the registry's self-checks, which `registry.agent.self_checks` runs."""
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 import msgspec

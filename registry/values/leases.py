@@ -1,7 +1,5 @@
 """A lease: the registration of an instance that has no agent, and how the catalog shows it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """A member of a gossip pool, and its status."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

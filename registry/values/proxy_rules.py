@@ -3,8 +3,6 @@
 `proxy` and `connect` are settings in the API's spelling.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final

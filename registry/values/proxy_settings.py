@@ -6,12 +6,8 @@ name with a capital is an object from an earlier line. `!` marks fields that are
 are not set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Any, Final, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final, NamedTuple
 
 #: The fields of a mesh setting such as `Proxy`, keyed by their names in the API.
 Settings = Mapping[str, Any]
@@ -39,7 +35,7 @@ class Setting(NamedTuple):
     is_always_rendered: bool
     fields: tuple[Setting, ...]  # the nested fields, if the kind is an object
 
-    def as_type(
+    def as_type[T](
         self, of: Callable[[str], T], list_of: Callable[[T], T], map_of: Callable[[T], T]
     ) -> T:
         """Build the field's type: apply `of` to its kind, then `list_of` or `map_of` if needed."""

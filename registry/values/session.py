@@ -1,7 +1,5 @@
 """A session: the owner of locks on keys."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

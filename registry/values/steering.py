@@ -4,9 +4,7 @@
 The functions here apply it to the instance's record, and take it off again.
 """
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -47,6 +45,7 @@ class Target(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         pairs = zip(astuple(self), (service, service_id, node, zone), strict=True)
         return all(not wanted or fold(wanted) == fold(name) for wanted, name in pairs)
 
+    @override
     def __str__(self) -> str:
         pairs = zip(("service", "instance", "node", "zone"), astuple(self), strict=True)
         return ", ".join(f"{kind} {name}" for kind, name in pairs if name)

@@ -5,8 +5,6 @@ are described here. All functions work on parsed JSON; the command line and the 
 share them. Source: the API documentation, and recorded output of `watch`.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The registry beside a real Consul. `benchmarks.md` explains rows and columns."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

@@ -1,7 +1,5 @@
 """The rows that show what age costs: a server that has seen many deletions, beside a fresh one."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

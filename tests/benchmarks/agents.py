@@ -1,7 +1,5 @@
 """Real agents of either program, each on a loopback address of its own with the default ports."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

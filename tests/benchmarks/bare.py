@@ -4,8 +4,6 @@ It runs on stock uvicorn, and has no consensus, tokens, limits, metrics or gzip.
 command line, and answers just enough of the API for the row `get_200k`.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

@@ -5,15 +5,13 @@ push/pulls, and refutes. They do not talk to each other, and send their news str
 agents. They have no feature level, like Consul's clients, so no server expects their RPC.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading
 import uuid
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import closing, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 from msgspec.structs import replace
@@ -29,8 +27,6 @@ from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.stream_reading import read_stream
 from registry.values.coordinates import Coordinate
 from support.gossip.compression import compress
-
-_T = TypeVar("_T")
 
 PORT = 8301
 
@@ -146,7 +142,7 @@ class Crowd:
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, _T]) -> _T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run `work` in the members' thread, and wait for it."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 

@@ -1,7 +1,5 @@
 """The data that rows read. Texts such as `<<i%200>>` are templates of `load/template.go`."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import json
@@ -9,14 +7,11 @@ import math
 import random
 import string
 from collections.abc import Callable
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from benchmarks.agents import poll
 from benchmarks.results import Figures
 from benchmarks.sides import Side
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 #: The nodes of most services. `load/dns.go` checks the addresses in answers against this number.
 NODES = 300
@@ -28,18 +23,18 @@ TREE_FOLDER = "production/web/"
 UNCACHED = "n=<<u>>"
 
 
-def once(store: Callable[Concatenate[Side, _P], _T]) -> Callable[Concatenate[Side, _P], _T]:
+def once[**P, T](store: Callable[Concatenate[Side, P], T]) -> Callable[Concatenate[Side, P], T]:
     """Run a function once for each side and arguments. Later calls repeat its result or error."""
 
     @functools.wraps(store)
-    def run(side: Side, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def run(side: Side, /, *args: P.args, **kwargs: P.kwargs) -> T:
         key = (store, *args, *kwargs.items())
         if key not in side.prepared:
             try:
                 side.prepared[key] = store(side, *args, **kwargs)
             except Exception as error:
                 side.prepared[key] = error
-        outcome: _T | Exception = side.prepared[key]
+        outcome: T | Exception = side.prepared[key]
         if isinstance(outcome, Exception):
             raise outcome
         return outcome

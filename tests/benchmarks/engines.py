@@ -1,7 +1,5 @@
 """The rows that show what a log engine costs: the same writes on three servers, beside Raft."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from benchmarks import scenes

@@ -1,7 +1,5 @@
 """The rows of keys beside a real etcd, which gets the same load through its gRPC API."""
 
-from __future__ import annotations
-
 import signal
 import uuid
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the load generator. `load/main.go` describes the fields of a job."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

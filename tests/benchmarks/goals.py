@@ -1,7 +1,5 @@
 """The project's goals, as ratios of CPU time for one operation: the peer's divided by ours."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from dataclasses import dataclass

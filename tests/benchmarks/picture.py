@@ -3,8 +3,6 @@
 Bars start at 1, so half the peer's CPU time and twice its CPU time are equally long.
 """
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Iterator

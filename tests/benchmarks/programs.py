@@ -1,7 +1,5 @@
 """The programs that a run needs: the registry, the peer and the load generator."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

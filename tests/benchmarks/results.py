@@ -1,7 +1,5 @@
 """The figures of a run, as `results.json` stores them, and their arithmetic."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

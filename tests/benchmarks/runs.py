@@ -1,23 +1,17 @@
 """Measures the rows of a scene on both sides, in turns."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.agents import Fleet
 from benchmarks.results import Figures, RowResult
 from benchmarks.rows import Scene
 from benchmarks.rows.row import Row
 from benchmarks.sides import Side
-
-_A = TypeVar("_A")
-_T = TypeVar("_T")
 
 
 def run_scene(
@@ -58,7 +52,7 @@ def _measure(row: Row, side: Side | Exception) -> Figures:
     return Figures(error=describe(outcome)) if isinstance(outcome, Exception) else outcome
 
 
-def _attempt(step: Callable[[_A], _T], argument: _A | Exception) -> _T | Exception:
+def _attempt[A, T](step: Callable[[A], T], argument: A | Exception) -> T | Exception:
     """Return the step's result or exception. The exception of an earlier step passes through."""
     if isinstance(argument, Exception):
         return argument

@@ -1,7 +1,5 @@
 """The scale row: how soon many agents know of a change in a large catalog. It has no peer."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import statistics

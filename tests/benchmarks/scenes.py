@@ -1,7 +1,5 @@
 """The set-ups that rows run in. Each function starts agents and returns them as a `Side`."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -1,7 +1,5 @@
 """`Side`: the agents of one program in a scene, and the ways to load and measure them."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import time

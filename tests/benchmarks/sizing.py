@@ -4,8 +4,6 @@ The servers are real. The client agents are simulated in this process: each is a
 `Crowd`, and has the connection and the views of a real agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

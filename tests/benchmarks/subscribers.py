@@ -4,8 +4,6 @@ Each subscriber has the classes of a real agent and its own address and encrypte
 has no gossip and no front ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence

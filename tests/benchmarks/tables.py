@@ -1,7 +1,5 @@
 """The results as text: lines for the terminal, and Markdown for `benchmarks.md`."""
 
-from __future__ import annotations
-
 import statistics
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence

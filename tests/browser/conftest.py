@@ -1,7 +1,5 @@
 """A browser for each worker, an agent with data for each file, and new windows for each test."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Iterator

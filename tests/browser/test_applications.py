@@ -1,7 +1,5 @@
 """The pages of applications: configurations, releases, rollbacks and rollouts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The UI calls nothing healthy or working that it knows nothing about."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

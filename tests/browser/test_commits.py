@@ -1,7 +1,5 @@
 """A commit that the git plugin could not release."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

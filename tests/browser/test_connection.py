@@ -1,7 +1,5 @@
 """A page that loses its agent reports this, stays readable, and reconnects automatically."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

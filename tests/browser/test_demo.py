@@ -1,7 +1,5 @@
 """What the README's reader sees in the web UI after the bad release. Its pictures are from here."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

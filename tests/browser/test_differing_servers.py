@@ -1,7 +1,5 @@
 """The overview is not green while servers differ or are late, and only then."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

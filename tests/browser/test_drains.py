@@ -1,7 +1,5 @@
 """Users drain instances and set weights, and see all that is out of service."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """The pages say what is most urgent, since when, and what has failed for a moment."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Markup that reached a page would violate its Content-Security-Policy, send a req
 host, or open a dialog, and each of these fails a test.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Callable, Iterator

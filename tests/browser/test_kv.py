@@ -1,7 +1,5 @@
 """The key editor never loses a user's input, and never overwrites changes of other users."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The history of keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

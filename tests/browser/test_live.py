@@ -1,7 +1,5 @@
 """Pages update automatically when the cluster changes."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 

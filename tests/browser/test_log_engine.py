@@ -1,7 +1,5 @@
 """The pages name the log engine and its state, also without a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

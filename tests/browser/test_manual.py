@@ -1,7 +1,5 @@
 """The manual as a site, built as by `make docs` and served below a path."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Screenshots of all pages are saved in `build/screenshots`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The UI works behind a reverse proxy that asks for a cookie and serves only some paths."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ The browser itself measures the times, including painting. The last test monitor
 pages while the data changes: for seconds by default, for ten minutes with `make campaign NAME=ui`.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterator

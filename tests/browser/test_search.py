@@ -1,7 +1,5 @@
 """An id or an address leads to its instance or node, and the plots start with their past."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

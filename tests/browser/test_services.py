@@ -1,7 +1,5 @@
 """The list of services, and the instances of one."""
 
-from __future__ import annotations
-
 from playwright.sync_api import Locator, Page, expect
 
 

@@ -1,7 +1,5 @@
 """The timeline says what changed, when, and who changed it."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -30,7 +28,7 @@ def entries(client: Client, **query: Any) -> list[dict[str, Any]]:
     """The entries that fit; none while the cluster does not answer."""
     try:
         return list(client.get("/v1/timeline", query).json()["Entries"])
-    except (AgentUnreachable, ApiError):
+    except AgentUnreachable, ApiError:
         return []
 
 

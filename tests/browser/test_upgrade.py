@@ -1,7 +1,5 @@
 """A tab stays open while its agent gets a new version of the UI."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

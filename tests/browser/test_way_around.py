@@ -1,7 +1,5 @@
 """Navigation by keyboard and browser history, languages and colour schemes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """An agent for each test module, and clients that pip cannot install."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

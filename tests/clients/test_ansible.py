@@ -1,7 +1,5 @@
 """Ansible deploys, changes and removes the service files of three teams, while DNS is asked."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

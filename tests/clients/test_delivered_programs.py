@@ -3,8 +3,6 @@
 This is a part of the campaign `applications`.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each side has two clients, with both of its servers in `defaultZone` in opposite
 instances "db…" are registered by this test.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

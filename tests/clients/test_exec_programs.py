@@ -1,7 +1,5 @@
 """Under `appconfig exec`, a program starts and stops as it would without it, and is tried first."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

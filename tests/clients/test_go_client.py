@@ -1,7 +1,5 @@
 """The unmodified Go client against an agent; the calls are in the folders go and go-latest."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

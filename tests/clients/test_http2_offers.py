@@ -1,7 +1,5 @@
 """Unmodified clients that offer HTTP/2 in their requests: the JDK's own, Spring, and curl."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The unmodified npm package `consul` against an agent; the calls are in node/calls.cjs."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 Attacks that need a provider that lies are in tests/unit/features/jwt/test_oidc.py.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ Debian's prometheus is built without `consul_sd_configs`. So the small program i
 runs that unmodified part of Prometheus, and passes the targets on in a file.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import urllib.parse

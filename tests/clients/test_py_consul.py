@@ -1,7 +1,5 @@
 """The unmodified client `py-consul` against an agent, with the calls of a typical program."""
 
-from __future__ import annotations
-
 import base64
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The ACL calls of the unmodified client `py-consul`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import consul

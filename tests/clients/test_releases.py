@@ -1,7 +1,5 @@
 """Unmodified programs read a release with one changed setting, and take part in rollouts."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

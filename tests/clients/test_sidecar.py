@@ -1,7 +1,5 @@
 """Unmodified programs under `appconfig exec` and `render`, with a real agent."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -4,8 +4,6 @@ The repositories and the files in the client's jar are generated. Each document 
 quarter of the names to its own title, so the result shows the order of the documents.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

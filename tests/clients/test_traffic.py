@@ -1,7 +1,5 @@
 """Unmodified nginx, HAProxy and Spring move their traffic as traffic.md says."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

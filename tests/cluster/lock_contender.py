@@ -6,8 +6,6 @@ lines to the journal, so two holders at a time would show in the order of the li
 times. A process exits when a file named `stop` is beside the journal.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

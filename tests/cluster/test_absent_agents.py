@@ -1,7 +1,5 @@
 """Discovery while real agents restart or lose their gossip."""
 
-from __future__ import annotations
-
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress

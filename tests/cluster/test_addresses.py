@@ -4,8 +4,6 @@ Three servers and a client agent are stopped and restarted, with new addresses a
 other's. `REGISTRY_ADDRESS_SEED` replays the random choices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

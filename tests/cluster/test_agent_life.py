@@ -1,7 +1,5 @@
 """A real agent from start to stop: changed files, signals, restarts and scripts."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The configuration of an application, in a real agent and with a program."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ It needs root, debootstrap, whatever `make archive` needs, and the archive's ver
 the path, for the comparison with pip. The commands of the installation are those of `install.md`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

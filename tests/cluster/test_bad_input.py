@@ -3,8 +3,6 @@
 The random requests depend on a seed: `REGISTRY_BAD_INPUT_SEED` replays a run, and
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

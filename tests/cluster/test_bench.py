@@ -1,7 +1,5 @@
 """A very short form of `make bench`. It checks that figures arrive, not how good they are."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Servers that return without their disks, as the pods of a StatefulSet do."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

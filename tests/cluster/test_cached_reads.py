@@ -4,8 +4,6 @@ Random changes, failovers, restores and changes of tokens alternate with compari
 the way must show only what its token may read, or could read at the previous comparison.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import socket

@@ -6,8 +6,6 @@ Then the state has half a million keys, and writers as well as readers of the fo
 must not be slowed down much.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

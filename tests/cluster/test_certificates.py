@@ -1,7 +1,5 @@
 """HTTPS of a running agent whose certificate is renewed."""
 
-from __future__ import annotations
-
 import ssl
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ Three servers have a plugin that records its changes in a file. During 10,000 wr
 killed, and afterwards each server is restarted, one after the other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Real clusters with one datacenter name stay apart, and a rebuilt one gets its agents back."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress

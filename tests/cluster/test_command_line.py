@@ -1,7 +1,5 @@
 """Commands that involve several agents: a server and a client agent in their own processes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

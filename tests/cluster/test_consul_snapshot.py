@@ -1,7 +1,5 @@
 """A real server restores a large snapshot of Consul, with memory that does not grow with it."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The core needs no feature: three servers and a client run from a copy that has none."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor

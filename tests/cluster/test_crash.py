@@ -3,8 +3,6 @@
 `REGISTRY_CRASH_SEED` replays the delays.
 """
 
-from __future__ import annotations
-
 import base64
 import random
 import threading
@@ -44,7 +42,7 @@ class Writer(threading.Thread):
             key = f"crash/{self.number}/{self.next % 50}"
             try:
                 done = self.client.kv_put(key, str(self.next).encode())
-            except (AgentUnreachable, ApiError):
+            except AgentUnreachable, ApiError:
                 return  # the agent was killed, so the outcome of this write is unknown
             assert done
             self.acknowledged[key] = self.next

@@ -1,7 +1,5 @@
 """An operator learns that a server differs, and follows "Servers that differ" in operations.md."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import closing

@@ -7,8 +7,6 @@ the server gives its leadership away, and still ends at SIGTERM.
 `REGISTRY_DISK_SEED` replays the kinds and moments of the failures.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import resource

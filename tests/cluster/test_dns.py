@@ -1,7 +1,5 @@
 """DNS queries to the servers and the client agent of a real cluster, over UDP and TCP."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable

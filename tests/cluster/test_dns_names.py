@@ -1,7 +1,5 @@
 """Each kind of DNS name resolves on a client agent, follows changes, and outlasts the servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

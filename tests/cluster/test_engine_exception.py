@@ -3,8 +3,6 @@
 It must not become the result of that write, because the other servers would apply it.
 """
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Eureka's API on two client agents."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

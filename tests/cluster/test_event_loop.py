@@ -8,8 +8,6 @@ By default there are three servers with 60,000 keys. `make campaign NAME=loop` u
 50,000 instances, and also tests a single server.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

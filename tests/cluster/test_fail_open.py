@@ -1,7 +1,5 @@
 """The database that ten instances check goes away, and returns."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -6,8 +6,6 @@ after an error. `REGISTRY_FAILOVER_SEED` replays the moments of the kills.
 agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

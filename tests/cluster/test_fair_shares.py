@@ -1,7 +1,5 @@
 """Callers without a token flood real agents. The agents stay up, and serve all other callers."""
 
-from __future__ import annotations
-
 import resource
 import select
 import socket

@@ -5,8 +5,6 @@ may vanish, and every handler must get the last value. The logs are judged too: 
 warning, and a fault only warnings that describe it. The campaign `fleet` has 100 clients.
 """
 
-from __future__ import annotations
-
 import time
 from statistics import mean
 

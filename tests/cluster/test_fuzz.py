@@ -6,8 +6,6 @@ error texts. Any other response with a status of 500 or more is a failure. `REGI
 replays a run.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

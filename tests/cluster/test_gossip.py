@@ -1,7 +1,5 @@
 """Pools of gossip members on real sockets of this machine."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import json

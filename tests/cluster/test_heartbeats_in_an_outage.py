@@ -1,7 +1,5 @@
 """With access control, heartbeats, probes and local aliases work while the servers are away."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

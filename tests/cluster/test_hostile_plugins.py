@@ -6,8 +6,6 @@ be reported by name. The agent runs in this process, so that the test can measur
 loop. The time limits are shortened, since hanging plugins would take minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ The quiet team has a running rollout, and keeps working during the attacks. No t
 frozen server shows as a failed request or as an election.
 """
 
-from __future__ import annotations
-
 import json
 import string
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Waiting readers get their change through a firewall that forgets idle connections."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`registry init` and exactly the commands that it prints give a secured cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

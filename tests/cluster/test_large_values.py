@@ -4,8 +4,6 @@ The tests run alone. On a machine that cannot move such a value within seconds, 
 for another is refused, and heartbeats that wait behind it come too late (compatibility.md).
 """
 
-from __future__ import annotations
-
 import base64
 import random
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ The requests come from the cluster's own OpenAPI document, so they cover new ope
 plugins. Meanwhile a bystander with a token writes and reads at each server.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

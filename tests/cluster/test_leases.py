@@ -1,7 +1,5 @@
 """Leases on real agents, while the server is away or returns with less than it knew."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An agent that leaves stays out of the catalog."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

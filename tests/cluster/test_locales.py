@@ -1,7 +1,5 @@
 """The agent and the commands use UTF-8 in a locale with another encoding."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -6,8 +6,6 @@ is ended; the holder must notice that within the lock delay.
 `REGISTRY_LOCK_SEED` replays the choice of servers.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -4,8 +4,6 @@ Each program ignores SIGTERM, and so does its child. The child appends the fenci
 journal again and again, so the order of the lines is the history.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -13,8 +13,6 @@ all three servers must vote again, and every watch must see a new change.
 `REGISTRY_LOST_DISK_SEED` replays the random choices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil
@@ -253,7 +251,7 @@ def _voters(cluster: AgentCluster) -> set[str]:
     for server in cluster.servers:
         try:
             answer = server.client.get("/v1/operator/raft/configuration", timeout=5).json()
-        except (AgentUnreachable, ApiError):
+        except AgentUnreachable, ApiError:
             return set()
         shown.add(frozenset(each["Node"] for each in answer["Servers"] if each["Voter"]))
         if len(answer["Servers"]) != len(cluster.servers):

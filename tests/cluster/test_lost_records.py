@@ -1,7 +1,5 @@
 """Discovery when the servers know less than the agents, and when agents may not tell them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The jobs of the product, on three servers and a client agent. `make test` always runs these."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -8,8 +8,6 @@ partition, and no acknowledged write may be lost.
 Its campaign has longer and worse failures. `REGISTRY_NETWORK_SEED` replays the losses.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

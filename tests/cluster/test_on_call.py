@@ -1,7 +1,5 @@
 """The commands for an incident, through a client agent, while the servers fail."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Plugins that are configured by a reload, and deactivated by a later one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """While DNS answers without servers, so do the plugins that serve discovery."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager

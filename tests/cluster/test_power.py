@@ -4,8 +4,6 @@ The agents run the archive in virtual machines (`support/power`). This needs roo
 packages that a skip names, and whatever `make archive` needs.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The cluster of `registry init`, with TLS and tokens, logs no warning in ordinary procedures."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

@@ -1,7 +1,5 @@
 """The sequences of `support/procedures` on processes: an ordinary week, and random ones."""
 
-from __future__ import annotations
-
 import os
 import random
 from contextlib import closing

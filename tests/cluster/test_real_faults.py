@@ -10,8 +10,6 @@ The report is `build/faults.html`. `REGISTRY_FAULT_SEED` replays the order of th
 network, or none of a process, all faults of that kind stay selected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -5,8 +5,6 @@ Every test of a start runs a separate process, as a user would. The texts for in
 files are in `unit/cli/test_agent_refusals.py`.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

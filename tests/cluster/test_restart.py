@@ -1,7 +1,5 @@
 """Measure how long a restart of an agent interrupts its clients."""
 
-from __future__ import annotations
-
 import http.client
 import signal
 import socket
@@ -60,7 +58,7 @@ def _outage(agent: AgentProcess) -> Outage:
             except ConnectionRefusedError:
                 refused.append(time.monotonic())
                 is_over.wait(0.005)
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 is_over.wait(0.005)
             finally:
                 connection.close()

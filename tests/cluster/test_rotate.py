@@ -1,7 +1,5 @@
 """`registry rotate` on a cluster of `init`, whose hosts have only the files that were deployed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 The agents run the `serf` program (Debian: package serf); without it these tests are skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The id of a server after parts of its data directory were deleted or copied."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The servers have only consensus, state and RPC on RocksDB, and get requests as f
 `REGISTRY_KILL_SEED` replays the delays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import signal

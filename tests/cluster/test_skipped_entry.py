@@ -1,7 +1,5 @@
 """A log entry that stops its server: following the advice in the log restores the service."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

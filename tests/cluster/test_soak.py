@@ -11,8 +11,6 @@ The third is two hours of ordinary use (`support/soak/ordinary`). It needs whate
 and the campaign `libraries` need.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping, Sequence

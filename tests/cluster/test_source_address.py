@@ -1,7 +1,5 @@
 """Agents connect to each other from `bind_addr`, as the other side sees it."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from pathlib import Path

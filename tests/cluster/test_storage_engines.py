@@ -1,7 +1,5 @@
 """Real servers keep their storage engine, change it as the manual says, and try their restart."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

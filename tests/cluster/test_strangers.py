@@ -17,8 +17,6 @@ received data.
 Its campaign runs all attacks several times in random order; `REGISTRY_STRANGERS_SEED` replays one.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Clients follow the event stream through all kinds of agents, across failures of the cluster."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The manual's restart keeps a node's locks, also under a systemd before version 244."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

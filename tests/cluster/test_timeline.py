@@ -1,7 +1,5 @@
 """The author of a change is its caller, whichever agent receives it and whichever server leads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks and watches of real agents, across crashes, reboots and outages."""
 
-from __future__ import annotations
-
 import json
 import socket
 import zlib

@@ -1,7 +1,5 @@
 """The packages in `plugins/` are installed, and change nothing while nobody uses them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

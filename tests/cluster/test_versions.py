@@ -1,7 +1,5 @@
 """The history on a client agent, and after a restore."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from pathlib import Path

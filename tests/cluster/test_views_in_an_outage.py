@@ -1,7 +1,5 @@
 """What a real client agent answers while its servers are away, or cut off from each other."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The wheels hold their packages and nothing else, and an installed agent serves the web UI."""
 
-from __future__ import annotations
-
 from email import message_from_bytes
 from pathlib import Path
 from zipfile import ZipFile

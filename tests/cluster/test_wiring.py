@@ -4,8 +4,6 @@ There are three servers and two client agents with encrypted gossip. The last te
 apart; the others restore its state.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import stat

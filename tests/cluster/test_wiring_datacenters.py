@@ -1,7 +1,5 @@
 """Two datacenters connected through their servers, set up and used as by users."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

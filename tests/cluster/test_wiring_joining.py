@@ -1,7 +1,5 @@
 """How agents rejoin, how a cluster is bootstrapped only once, and which data agents forget."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

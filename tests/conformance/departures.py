@@ -1,7 +1,5 @@
 """Read recordings, and apply the departures of `departures.yaml` to them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ An agent of another version than the recorded one lacks a field here and an endp
 replay ends a case at the first such step, and says nothing about the later ones.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A replay starts hundreds of commands, and a new interpreter would spend most of 
 on imports. The runners name the modules with `multiprocessing.set_forkserver_preload`.
 """
 
-from __future__ import annotations
-
 import multiprocessing.connection
 import os
 import runpy

@@ -5,8 +5,6 @@ of a cluster, some of them do not apply, and some need a moment until they match
 from the request and the expected response of a case, never from its name; each rule has a reason.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -148,7 +148,7 @@ def match_token(token, actual, ctx):
     if name == "index":
         try:
             number = int(actual)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
         if isinstance(actual, (bool, float)) or number < 1:
             return False
@@ -457,7 +457,7 @@ def keep_only(value, rule, ctx):
                     return item
                 try:
                     return dig(item, field)
-                except (KeyError, IndexError, TypeError):
+                except KeyError, IndexError, TypeError:
                     return None
 
             cut = [x for x in holder if ok(field_of(x))]
@@ -553,7 +553,7 @@ def compare(step, resp, ctx):
     if "json" in expect:
         try:
             got = json.loads(plain.decode("utf-8"))
-        except (ValueError, UnicodeDecodeError):
+        except ValueError, UnicodeDecodeError:
             out.append(
                 f"body: expected JSON {brief(expect['json'])}, got {brief(plain.decode('utf-8', 'replace'))!r}"
             )

@@ -1,7 +1,5 @@
 """The recordings are unchanged, and each departure from them is explained to users."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The comparison of two servers excuses only what both do, and what a departure says."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -5,8 +5,6 @@ agent of a cluster with three servers. Its campaign repeats this several times i
 random order. `REGISTRY_LOG_ENGINE` selects the engine.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Fills an agent with data for every kind of file, and reads all of it back."""
 
-from __future__ import annotations
-
 import random
 from base64 import b64encode
 from contextlib import suppress

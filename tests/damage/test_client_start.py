@@ -1,7 +1,5 @@
 """What a client agent forgives at its start, and what it does not."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ The image of a running agent's directory is what `kill -9` leaves. The server is
 it starts at once with a copied directory. `test_remedies.py` has the members of a cluster.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from asyncio import to_thread

@@ -1,7 +1,5 @@
 """Real agents refuse a damaged file, and work again after the steps that their message gives."""
 
-from __future__ import annotations
-
 import random
 import re
 from functools import partial

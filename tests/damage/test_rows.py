@@ -1,7 +1,5 @@
 """A server that cannot decode a row of its state stops, and names the cause and the remedy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -4,8 +4,6 @@ Each protection has a file of its own, and the stranger tries each protection se
 protection cannot hide the loss of another.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

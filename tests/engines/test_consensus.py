@@ -1,7 +1,5 @@
 """The behaviour that a server expects of its consensus, on Raft and on each real engine."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import random

@@ -3,8 +3,6 @@
 The agents use access control, secrets, TLS and a gossip key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -3,8 +3,6 @@
 In their campaign, the `test_history_*` tests repeat their fault 30 times.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

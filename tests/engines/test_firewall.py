@@ -1,7 +1,5 @@
 """A firewall cuts the leader off from all agents, but not from the engine."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Servers on a real engine that loses acknowledged writes."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from pathlib import Path

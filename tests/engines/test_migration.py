@@ -3,8 +3,6 @@
 Its campaign also takes the other direction, and the fastest timing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """A server on a real engine gets a new disk, and its data directory is copied for a drill."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One follower misses the rotation of the engine's password."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Servers on PostgreSQL as people run it: behind a pooler, and with a standby."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ At the full scale, the engine and the servers have their default settings. A sma
 the time, the data, the quota and the intervals of cleaning alike.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """The alert rules of examples/deploy/monitoring, as `promtool` evaluates them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

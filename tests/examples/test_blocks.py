@@ -1,7 +1,5 @@
 """Each block of the manual is run by somebody, or says why it cannot be."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

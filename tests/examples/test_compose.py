@@ -1,7 +1,5 @@
 """The commands of `docker-compose.md`, with a network namespace in place of each container."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Two datacenters are built by the page alone, and still work two and six years later."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Staging and production as the manual teaches them: the tokens, and the example's pipeline."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

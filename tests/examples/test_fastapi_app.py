@@ -1,7 +1,5 @@
 """A FastAPI application that a plugin mounts reads the catalog with its client's permissions."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The commands of the example workflow, as a runner's shell runs them. GitHub takes no part."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

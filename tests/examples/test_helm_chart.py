@@ -1,7 +1,5 @@
 """The Helm chart, with Helm and a real API server. `support.platforms.pods` runs its pods."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -8,8 +8,6 @@ kubernetes.md has them. After each procedure, an application in a pod tries whet
     REGISTRY_TEST_PROCEDURES     the names of the procedures to run, in place of the usual ones
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json
@@ -23,7 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -35,7 +33,6 @@ from support.runs.campaign import size
 
 pytestmark = pytest.mark.campaign
 
-T = TypeVar("T")
 
 IMAGE = os.environ.get("REGISTRY_TEST_IMAGE", "registry:local")
 SHARED_CLASS = os.environ.get("REGISTRY_TEST_SHARED_CLASS")
@@ -50,7 +47,7 @@ def steps(heading: str) -> list[str]:
     return re.findall(r"^\$ (.*(?:\n {4}.*)*)", block, re.MULTILINE)
 
 
-def eventually(attempt: Callable[[], T]) -> T:
+def eventually[T](attempt: Callable[[], T]) -> T:
     ends_s = time.monotonic() + LIMIT_S
     while time.monotonic() < ends_s:
         with suppress(AssertionError):

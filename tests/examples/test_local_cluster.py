@@ -1,7 +1,5 @@
 """The example cluster of three servers and a client agent, and the first commands to try."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Prometheus scrapes a secured cluster with examples/deploy/monitoring, and runs its queries."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

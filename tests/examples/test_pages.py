@@ -1,7 +1,5 @@
 """The commands and programs of the README, the tutorial and the guides do what they show."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

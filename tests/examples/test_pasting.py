@@ -3,8 +3,6 @@
 This check only reads the commands. `test_pages.py` types the README into both shells.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The plugins in `examples/plugins` do their jobs in an agent."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import socket

@@ -1,7 +1,5 @@
 """The example of three servers on PostgreSQL, with the plugin installed as a user does it."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import signal

@@ -1,7 +1,5 @@
 """The rule of the chart's preStop hook. `test_helm_chart.py` runs the hook itself."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import socket

@@ -1,7 +1,5 @@
 """The example shop with the commands of its README: rollouts on three real servers."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

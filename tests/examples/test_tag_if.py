@@ -1,7 +1,5 @@
 """With `examples/plugins/tag_if.py`, a name in DNS follows a failover of two real Redis servers."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

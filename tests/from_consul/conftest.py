@@ -1,7 +1,5 @@
 """Tests with a real Consul. `support.from_consul.consul` finds it and starts its agents."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

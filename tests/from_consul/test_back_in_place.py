@@ -1,7 +1,5 @@
 """Real Consuls start on the data directories that our servers have written."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`from-consul check` with a real Consul: a single server with ACLs, and one client agent."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

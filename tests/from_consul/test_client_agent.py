@@ -1,7 +1,5 @@
 """A client agent of a real Consul in front of our server: keys, locks, DNS, anti-entropy."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -231,7 +229,7 @@ def is_within(ours: Any, theirs: Any) -> bool:
     if isinstance(ours, dict) and isinstance(theirs, dict):
         return all(is_within(value, theirs.get(name)) for name, value in ours.items())
     if isinstance(ours, list) and isinstance(theirs, list):
-        return len(ours) == len(theirs) and all(map(is_within, ours, theirs))
+        return len(ours) == len(theirs) and all(map(is_within, ours, theirs, strict=False))
     return bool(ours == theirs or not (ours or theirs))
 
 

@@ -1,7 +1,5 @@
 """Consul's command line and endpoints, through a Consul client agent in front of our server."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -101,7 +99,7 @@ def _common(value: Any, other: Any) -> Any:
     if isinstance(value, dict) and isinstance(other, dict):
         return {key: _common(value[key], other[key]) for key in value.keys() & other.keys()}
     if isinstance(value, list) and isinstance(other, list) and len(value) == len(other):
-        return list(map(_common, value, other))
+        return list(map(_common, value, other, strict=False))
     return value or None
 
 

@@ -1,7 +1,5 @@
 """Our agent replaces a Consul client in its directory, and Consul replaces it again."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Before the way back, the real Consul judges the files and flags of an agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

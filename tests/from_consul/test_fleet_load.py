@@ -1,7 +1,5 @@
 """The judge of the migration, on Consul alone: it passes a sound fleet, and notices each harm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

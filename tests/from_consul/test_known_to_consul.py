@@ -3,8 +3,6 @@
 The test walks all our settings, watches and checks, so it covers new ones.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

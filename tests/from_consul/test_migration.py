@@ -3,8 +3,6 @@
 `make campaign NAME=from-consul` has the timing of production, and checks the pause.
 """
 
-from __future__ import annotations
-
 import subprocess
 from base64 import b64encode
 from pathlib import Path

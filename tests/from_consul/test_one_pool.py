@@ -1,7 +1,5 @@
 """A new server and a real Consul server stay out of each other's pool."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -8,8 +8,6 @@ A time counts from the signal. If the agent cannot say that it goes, it counts f
 verdict, because that comes after a random time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -6,8 +6,6 @@ differ in the same way or get less far, or ours must respond as `departures.yaml
 has no list of exceptions for a version of Consul. Only the campaign has a few costly cases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress

@@ -6,8 +6,6 @@
 Consul and Patroni have their default timing. Only what the applications see is judged.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import time

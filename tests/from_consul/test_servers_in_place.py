@@ -1,7 +1,5 @@
 """Our servers replace Consul's in their directories."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

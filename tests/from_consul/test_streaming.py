@@ -1,7 +1,5 @@
 """A real client of 1.10 or later, which answers queries of health from its streams."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

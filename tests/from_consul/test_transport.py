@@ -1,7 +1,5 @@
 """A real Consul client on the bridge's transport: TLS, `auto_encrypt`, and flow control."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import resource

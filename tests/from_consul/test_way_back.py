@@ -1,7 +1,5 @@
 """`registry to-consul` with a real Consul. `test_round_trip.py` has whole fleets, with Patroni."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial

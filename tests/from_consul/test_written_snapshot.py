@@ -1,7 +1,5 @@
 """A real Consul restores a snapshot that we have written, and then answers as we do."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import AsyncIterator, Iterator

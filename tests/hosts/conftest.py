@@ -4,8 +4,6 @@ Each file gets a cluster of its own, and its tests run in their order. A file's 
 host's name to its Debian packages. `REGISTRY_TEST_ARCHIVE` saves the build of the archive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`access-control.md` on hosts: a policy, a login, the audit log, and turning it all off."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """`connect.md` and the tokens of `config-server.md`, with Celery, gunicorn and nginx in units."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`engines.md`, and the READMEs of its plugins, with Debian's PostgreSQL and etcd."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """`first-application.md`, from top to bottom: gunicorn, systemd-resolved, dnsmasq and nginx."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """`from-consul.md` on one host: a real Consul server moves to our unit, and back."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`install.md` on hosts. The fixture `hosts` has followed it up to the running cluster."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

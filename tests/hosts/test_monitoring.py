@@ -1,7 +1,5 @@
 """`monitoring.md`, and the plugins that tell a chat and ask Prometheus."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """`operations.md`, `encryption.md` and `troubleshooting.md` on hosts."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """A team's own plugins on hosts: one file in a folder, and a package in the archive."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The settings of the plugins for Eureka, Spring and Docker, and the choice among plugins."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """`python.md` with Debian's Python and gunicorn, and the manifests and policies of releases."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The servers fetch releases from git and from Vault, within the limits of their unit."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The hand-written configuration of `security.md`, on hosts that `registry init` has not set up."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

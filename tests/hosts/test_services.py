@@ -1,7 +1,5 @@
 """The files and settings of `services.md`, `discovery.md` and `keys.md`, with Ansible and dig."""
 
-from __future__ import annotations
-
 import json
 import textwrap
 

@@ -1,7 +1,5 @@
 """`traffic.md` and `agentless.md`, with HAProxy and nginx, and service files in YAML and TOML."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """`upgrade.md` on hosts: a new archive, and back, while a program holds a lock."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

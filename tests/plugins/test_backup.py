@@ -1,7 +1,5 @@
 """`registry-backup` in a real cluster: the schedule survives changes of leader and restarts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

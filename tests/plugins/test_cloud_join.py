@@ -1,7 +1,5 @@
 """Real agents with the installed plugin find each other through moto and a stub of Kubernetes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The setting `plugins.dirs` brings plugins of one file onto a host."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`registry-git` in a real cluster: commits are rolled out, refused and rolled back."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The documents list every hook and every package, and the plugin of the README works."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

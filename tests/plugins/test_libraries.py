@@ -4,8 +4,6 @@
 side by side, because they mostly wait. They start one after the other, because imports take long.
 """
 
-from __future__ import annotations
-
 import operator
 import signal
 import threading
@@ -240,7 +238,8 @@ def try_library(agent: AgentProcess, plugin: str, target: str) -> str:
             outcome = f"threads, descriptors and children: {before}, after the reload {after}"
             if IS_LONG:  # after two runs, the agent and the library are still starting threads
                 wait_until(
-                    lambda: all(map(operator.le, resources(agent, "second"), before)), outcome
+                    lambda: all(map(operator.le, resources(agent, "second"), before, strict=False)),
+                    outcome,
                 )
         agent.run("kv", "put", "stored", "yes")
         children = process.children(recursive=True)

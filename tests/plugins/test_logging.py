@@ -1,7 +1,5 @@
 """A plugin's lines appear in the agent's log, and its logging setup reveals no secret."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

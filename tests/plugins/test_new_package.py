@@ -4,8 +4,6 @@ It adds a check type, a route, a command, a storage engine and a watch handler, 
 pass. The test uses only installed packages, no files of the repository.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a plugin changes in its process does not disturb the agent or the agent's children."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

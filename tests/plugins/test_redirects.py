@@ -1,7 +1,5 @@
 """No plugin follows a redirect out of TLS, although its library would."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What happens if a plugin needs other versions of packages than the agent or the tests do."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The built-in feature of `contributing.md` works with one new folder and one line."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

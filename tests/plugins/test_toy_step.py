@@ -1,7 +1,5 @@
 """The step of writes in `contributing.md` works with one new folder and one line."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`registry-vault` with a real Vault, a real cluster, and programs that follow their secrets."""
 
-from __future__ import annotations
-
 import gzip
 import subprocess
 import sys

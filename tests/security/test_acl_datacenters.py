@@ -1,7 +1,5 @@
 """Access control in real datacenters: dc1 is the primary, dc2 replicates tokens, dc3 does not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Attacks on the authorizer of one server, through HTTP and through the server port."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

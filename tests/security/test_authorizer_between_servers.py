@@ -1,7 +1,5 @@
 """The authorizer with more than one server."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any

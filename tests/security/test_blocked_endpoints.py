@@ -1,7 +1,5 @@
 """`block_endpoints` and the audit log follow the data that a request reaches, by whichever way."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """For each command, each changed row belongs to something that the token may write."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from random import Random

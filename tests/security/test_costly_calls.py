@@ -1,7 +1,5 @@
 """A caller without a token cannot make a server spend much on a call, also on the server port."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

@@ -5,8 +5,6 @@ The operations and their fields come from the OpenAPI document, and a valid requ
 two are enlarged at once, which must cost about the sum of both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import combinations
 from pathlib import Path

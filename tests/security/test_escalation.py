@@ -1,7 +1,5 @@
 """Attempts to reach beyond a weak token through the work of leaders and agents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

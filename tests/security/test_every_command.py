@@ -3,8 +3,6 @@
 Only the effect is judged: which entries reach the log, and which rows they change.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The sufficient token has only the permissions of the row. A weak token has all p
 one of them, or one of each alternative.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import cache, partial

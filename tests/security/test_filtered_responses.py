@@ -1,7 +1,5 @@
 """Answers and commands say when access control has removed a part of the result."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -8,8 +8,6 @@ Memory is what Python allocates. Work on the event loop is counted in function c
 is also the clock that ends a read's first slice, so a busy machine changes nothing.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import math
@@ -18,7 +16,7 @@ import tracemalloc
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from unittest.mock import Mock
 
 import msgspec
@@ -62,8 +60,6 @@ from registry.values.catalog import Node
 from support.access.hidden_state import ADDRESS, COMMIT, NARROW, RACK, hidden_name, hidden_state
 from support.agents.state import START_MS, Replica
 from support.inputs.families import FAMILY_OWNERS, REMEDY, family_queries
-
-T = TypeVar("T")
 
 #: More rows than a first slice reads, so that a scan of either state moves to the background.
 SMALL = 70
@@ -152,7 +148,7 @@ class CallClock:
 
     thread_time = perf_counter
 
-    async def in_background(self, compute: Callable[[Throttle], T]) -> T:
+    async def in_background[T](self, compute: Callable[[Throttle], T]) -> T:
         """Run a read's work in the background without a thread, and leave it out of the count."""
         sys.setprofile(None)
         try:

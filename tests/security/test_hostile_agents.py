@@ -1,7 +1,5 @@
 """What a neighbour or a compromised agent may try on the server port and by gossip."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Generated requests with weak tokens leak nothing. `make campaign NAME=leak` sends 20,000."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A name is data: it selects what has this name, and never another endpoint or object."""
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A caller learns nothing from hidden data through another spelling, or the work of a search."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks and handlers send the credentials of their URLs, but nothing shows them."""
 
-from __future__ import annotations
-
 import json
 import logging
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Whose word counts for `context.api`: that of a server, but never that of a client agent."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """A plugin's check counts as a script, unless it comes from a file or its type says otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Ways around the rights and the approval of releases, and ways to harm another team with one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The secrets of releases, from the HTTP API down to the files of the servers."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import logging

@@ -1,7 +1,5 @@
 """Nothing shows the credentials in join strings, or those in keys without effect."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

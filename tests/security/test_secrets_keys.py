@@ -1,7 +1,5 @@
 """A missing secrets key is noticed before it costs a secret: by a restore, a vote and `status`."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """A plugin sees only what the agent would accept, and no caller steers a file's check."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

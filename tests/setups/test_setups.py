@@ -4,8 +4,6 @@ In `inputs`, `*.hcl` and `*.json` are configuration, `*.args` are flags of the a
 are commands. `@NAME@` stands for a value that the test provides.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import shlex
 import socket

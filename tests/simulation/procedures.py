@@ -1,7 +1,5 @@
 """The sequences of `support/procedures` on simulated hosts, with real files, TLS and commands."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import traceback
@@ -107,6 +105,6 @@ def run_procedures(cluster: Cluster, steps: Sequence[str]) -> None:
         except Violation as violation:
             rule, details = violation.args
             cluster.fail(rule, f"in {' '.join(steps)}: {details}")
-        except (Exception, RunFailed):
+        except Exception, RunFailed:
             cluster.fail("exception", traceback.format_exc())
     cluster.scheduler.has_ended = True

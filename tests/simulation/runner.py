@@ -1,7 +1,5 @@
 """Run whole agents under faults, one seed after the other. See tests/simulation/README.md."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import multiprocessing

@@ -1,7 +1,5 @@
 """One run: start a cluster, break it under load, let it heal, and judge it."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

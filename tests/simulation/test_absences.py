@@ -1,7 +1,5 @@
 """Discovery and sessions while agents restart, move or are cut off."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

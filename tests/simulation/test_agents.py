@@ -1,7 +1,5 @@
 """The short forms of the simulation campaign."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """One wrong wall clock does no lasting harm, and clocks never leave a cluster without a leader."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A server that is emptied again before it votes leaves neither a dead voter nor a dead learner."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

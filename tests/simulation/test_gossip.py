@@ -1,7 +1,5 @@
 """Simulated gossip pools with packet loss: all members must agree in the end."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The checks of Raft's invariants reject wrong histories. `test_agents.py` tests `Leases`."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import MagicMock
 

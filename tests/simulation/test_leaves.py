@@ -1,7 +1,5 @@
 """Members leave and return, while other agents restart or miss the news."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

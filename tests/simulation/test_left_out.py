@@ -1,7 +1,5 @@
 """Servers that a recovery with peers.json has left out return with their data (R-60)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

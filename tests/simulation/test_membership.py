@@ -4,8 +4,6 @@ The seed determines each run, and a failure prints it. Its campaign
 runs the large versions: 200 nodes for an hour.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import statistics

@@ -1,7 +1,5 @@
 """A fleet in which nothing changes sends few messages and commits few entries, and stays awake."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

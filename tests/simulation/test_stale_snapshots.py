@@ -1,7 +1,5 @@
 """Which servers without a leader hand out their own state as a backup."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A server that does not answer is "unreachable" at once, while gossip still lists it as alive."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

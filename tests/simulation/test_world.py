@@ -1,7 +1,5 @@
 """The simulated operating system keeps the promises that the faults rely on."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -4,8 +4,6 @@ It errs on the side of too much: `x.name` reaches each method `name` of each cla
 code mentions, also in an annotation.
 """
 
-from __future__ import annotations
-
 import ast
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

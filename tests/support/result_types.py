@@ -4,8 +4,6 @@ This code never runs. Each `type: ignore` names the error that mypy must report 
 mypy fails on an unused comment, so a result that becomes `Any` fails here.
 """
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from registry.agent import reading

@@ -1,7 +1,5 @@
 """Misspelt words, which `make types` must find. As in `result_types.py`, this code never runs."""
 
-from __future__ import annotations
-
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule
 from registry.config.values import AgentConfig

@@ -4,8 +4,6 @@ Both count all imports, also those inside functions and those only for types. It
 `acyclic_siblings` asks for more: it also forbids a folder and a module beside it to use each other.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from graphlib import CycleError, TopologicalSorter

@@ -3,8 +3,6 @@
 `make campaign NAME=archive` builds and tries a whole archive.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -7,8 +7,6 @@ can only add calls, so the lowest count of many requests is that of the request 
 If a change needs more calls, measure it with `make bench`, and then change the number in `CALLS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The table has the characters of Unicode 14, on every Python."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import sys

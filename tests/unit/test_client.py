@@ -1,7 +1,5 @@
 """The HTTP client: addresses, credentials, sockets, TLS, errors, streams."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import io
@@ -364,7 +362,7 @@ class TlsServer(HTTPServer):
         try:
             with self.context.wrap_socket(request, server_side=True) as secured:
                 super().finish_request(secured, client_address)
-        except (ssl.SSLError, OSError):
+        except ssl.SSLError, OSError:
             return
 
 

@@ -1,7 +1,5 @@
 """Each function and class of the package is named a second time, in the package or a plugin."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The documents are true: what they mention exists, and what the code cites is in them."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

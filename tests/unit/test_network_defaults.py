@@ -1,7 +1,5 @@
 """Each part that dials has TCP keepalive, and accepts the same TLS peers on every Python."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

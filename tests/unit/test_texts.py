@@ -1,7 +1,5 @@
 """No code decides by a sentence that is meant for people, unless another program has written it."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An upgrade can be undone until the operator finishes it, and nothing else raises the level."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

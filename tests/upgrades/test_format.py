@@ -1,7 +1,5 @@
 """Data of another format is refused before anything is changed, and the message says what to do."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import unquote_to_bytes
 

@@ -1,7 +1,5 @@
 """What the last release offered is still there: the promise of `registry/docs/stability.md`."""
 
-from __future__ import annotations
-
 from support.upgrades.interface import (
     RECORD,
     present,

@@ -1,7 +1,5 @@
 """Records name a login only after the finish, so that servers of 0.13 store the same rows."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """After a link has moved, a program keeps to its build, and `ok-to-stop` tries the other build."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A version with a new field, command and query runs beside servers of this version."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A command works with an agent of the last release. `tests/unit/cli` checks each request."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 import pytest

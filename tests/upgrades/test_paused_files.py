@@ -1,7 +1,5 @@
 """A pause of version 0.12 stays a pause through the upgrade, and `resume` stays guarded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

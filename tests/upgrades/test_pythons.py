@@ -3,8 +3,6 @@
 `REGISTRY_TEST_OTHER_PYTHON` names the second Python, which needs the registry's dependencies.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import unicodedata
@@ -70,7 +68,7 @@ class Leader:
                 command.authorize(checked, reader)
             entry = Rechecked.around(command, checked.writes) if checked.writes else command
             self.log.append(encode_command(entry))
-        except (OutOfRange, Rejected):
+        except OutOfRange, Rejected:
             return
         (result,) = self.machine.apply([Entry(len(self.log), 1, EntryKind.COMMAND, self.log[-1])])
         if not isinstance(result, Refused):

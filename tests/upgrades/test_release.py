@@ -1,7 +1,5 @@
 """The records in `testdata` are those of the last release, at the level that it announces."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry import __version__

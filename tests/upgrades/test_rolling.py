@@ -5,8 +5,6 @@ finished. The campaign also starts from the real previous version, and kills age
 takes an installation by pip to the archive too, for which it needs `python3.11` on the path.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

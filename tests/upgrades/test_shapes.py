@@ -1,7 +1,5 @@
 """What this version stores and sends has the shape of the last release, or a feature level."""
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """Spring's files of settings stay readable by name until the first release after the finish."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 Never edit these plugins, unless the changelog of the previous minor version announces the change.
 """
 
-from __future__ import annotations
-
 import json
 from hashlib import sha256
 from pathlib import Path

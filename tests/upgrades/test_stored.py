@@ -1,7 +1,5 @@
 """The present agent gives the answers of the version that wrote a data directory or a snapshot."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing
 from pathlib import Path

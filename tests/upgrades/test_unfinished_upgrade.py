@@ -1,7 +1,5 @@
 """A server refuses a cluster whose upgrade to 0.12 is open, and its log entries and snapshots."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

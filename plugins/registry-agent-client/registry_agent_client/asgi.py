@@ -1,20 +1,16 @@
 """A lifespan for Starlette and FastAPI applications. It imports neither library."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Generic, TypeVar, Unpack, overload
+from typing import Unpack, overload
 
 from .client import Registry
 from .config import Config
 from .services import Service, ServiceOptions
 from .signals import is_under_server
 
-T = TypeVar("T")
 
-
-class Lifespan(Generic[T]):
+class Lifespan[T]:
     """An ASGI lifespan that registers the service `name`, and keeps its configuration current.
 
     `into` is the type of the configuration; without it, no configuration is read. `client` creates

@@ -1,14 +1,12 @@
 """`Registry`: the async client, and the owner of all its tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Self, TypedDict, Unpack, overload
 
 from .config import Config, Follower, Source, Wanted, last_good_of, start_following
 from .connection import Connection
@@ -22,8 +20,6 @@ from .services import Registration, Service, ServiceOptions
 from .tasks import Tasks, Turns, logger
 from .timing import Duration, seconds
 from .values_file import config_from_file
-
-T = TypeVar("T")
 
 #: After a fork, how long the child's first call waits for its configurations to be read again.
 CATCH_UP_S = 2.0
@@ -170,7 +166,7 @@ class Registry:
                 follower.follow_as(service.id, reports=reports)
 
     @overload
-    async def config(
+    async def config[T](
         self, app: str, *, into: type[T], **options: Unpack[ConfigOptions]
     ) -> Config[T]: ...
 
@@ -205,7 +201,7 @@ class Registry:
                 self._followers[key] = await self._follow(*key)
         return self._followers[key].config
 
-    async def _follow(self, wanted: Wanted, into: type[T], on_disk: bool) -> Follower[T]:
+    async def _follow[T](self, wanted: Wanted, into: type[T], on_disk: bool) -> Follower[T]:
         file = last_good_of(self._cache_dir, wanted, into) if on_disk else None
         source = Source(self._connection, wanted, into, file)
         reports = wanted.instance not in self._expected

@@ -1,12 +1,10 @@
 """Keeps an application's configuration current, and tells the agent which release is in use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakSet
 
 import httpx
@@ -18,8 +16,6 @@ from .errors import ConfigRejected, Refused, RegistryError, Unavailable
 from .last_good import Document, LastGood, SharedDocument
 from .tasks import Latest, Tasks, logger
 from .timing import pause
-
-T = TypeVar("T")
 
 #: The status for a configuration that cannot be merged, or written as JSON.
 _BROKEN = 422
@@ -68,7 +64,7 @@ class Status(NamedTuple):
         return status
 
 
-class Config(Generic[T]):
+class Config[T]:
     """The configuration of an application. Any thread may read its properties."""
 
     def __init__(
@@ -97,13 +93,13 @@ class Config(Generic[T]):
         self._connection.validate_process()
         return self._status.value.error or self._freshness.error
 
-    def changes(self) -> AsyncGenerator[T, None]:
+    def changes(self) -> AsyncGenerator[T]:
         """Yield `value` now and after each change. A slow reader skips to the newest one."""
         self._connection.validate_process()
         return self._value.values()
 
 
-class Source(Generic[T]):
+class Source[T]:
     """Reads one configuration from the agent or from disk, and converts it."""
 
     def __init__(
@@ -182,7 +178,7 @@ class Source(Generic[T]):
             await self.connection.send("PUT", f"{self.path}/running", body=body)
 
 
-def last_good_of(directory: Path | None, wanted: Wanted, into: type[T]) -> LastGood:
+def last_good_of[T](directory: Path | None, wanted: Wanted, into: type[T]) -> LastGood:
     """Return the cache file for the last good version of a configuration.
 
     The file name does not depend on the instance's id or the agent's address, because both change
@@ -205,7 +201,7 @@ def _document_of(response: httpx.Response) -> Document:
     return Document(response.content, number, "x-registry-canary" in response.headers, digest)
 
 
-async def start_following(
+async def start_following[T](
     source: Source[T], tasks: Tasks, start_checks: StartChecks, *, reports: bool
 ) -> Follower[T]:
     """Load a configuration from the agent or else from disk, and start watching it for changes.
@@ -231,7 +227,7 @@ async def start_following(
     return Follower(source, tasks, start_checks, watch, document, value, problem, reports)
 
 
-class Follower(Generic[T]):
+class Follower[T]:
     """Watches one configuration, updates `config`, and reports the release in use to the agent."""
 
     def __init__(

@@ -1,13 +1,11 @@
 """Requests to the agent: once, with retries, or as a series of blocking reads."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os
 from collections.abc import Container, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import httpx
@@ -17,8 +15,6 @@ from . import environment, forks
 from .errors import Closed, Forked, NotApplied, Refused, RegistryError, Unavailable
 from .tasks import logger
 from .timing import api_duration, now, pause
-
-T = TypeVar("T")
 
 #: Query parameters. The value None omits a parameter, "" sends it as a flag, and a tuple sends it
 #: once for each item.
@@ -391,7 +387,7 @@ def index_of(response: httpx.Response) -> int:
     return max(1, int(index)) if index.isdecimal() else 0
 
 
-def decode(response: httpx.Response, shape: type[T]) -> T:
+def decode[T](response: httpx.Response, shape: type[T]) -> T:
     """Return the JSON body as `shape`. Raises `Unavailable` if it is something else."""
     try:
         return msgspec.json.decode(response.content, type=shape)

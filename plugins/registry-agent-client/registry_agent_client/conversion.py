@@ -1,16 +1,12 @@
 """Converts a configuration to the application's type."""
 
-from __future__ import annotations
-
 import re
 from pathlib import PurePath
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
 from .errors import ConfigRejected
-
-T = TypeVar("T")
 
 REASON_CHARACTERS_MAX = 400
 
@@ -30,7 +26,7 @@ def validate_type(into: type[Any]) -> None:
         )
 
 
-def convert(body: bytes, into: type[T]) -> T:
+def convert[T](body: bytes, into: type[T]) -> T:
     """Convert JSON to `into`, parsing strings where it expects numbers, booleans or paths.
 
     Raises `ConfigRejected`, whose text names the field but not its value.

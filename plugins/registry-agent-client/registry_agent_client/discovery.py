@@ -1,7 +1,5 @@
 """Finds the healthy instances of services, and keeps them in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import OrderedDict

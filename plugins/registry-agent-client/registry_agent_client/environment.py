@@ -1,7 +1,5 @@
 """How to reach the agent, from the same environment variables as the command line."""
 
-from __future__ import annotations
-
 import base64
 import os
 import socket

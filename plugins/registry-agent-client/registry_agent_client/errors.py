@@ -1,5 +1,7 @@
 """The errors of the client. Invalid arguments and environment variables raise `ValueError`."""
 
+from typing import override
+
 
 class RegistryError(Exception):
     """The base of all errors of the client."""
@@ -24,6 +26,7 @@ class Refused(RegistryError):
         self.text = text
         self.status = status
 
+    @override
     def __str__(self) -> str:
         return self.text
 
@@ -55,6 +58,7 @@ class LockLost(RegistryError):
 class Closed(RuntimeError):
     """The client was used after it was closed."""
 
+    @override
     def __str__(self) -> str:
         return "the client is closed: use it before `close()`, or inside its `with` block"
 
@@ -62,6 +66,7 @@ class Closed(RuntimeError):
 class Forked(Closed):
     """An async client was used in a child of the process that has opened it."""
 
+    @override
     def __str__(self) -> str:
         return "this Registry was opened before a fork: open it in the child, or use SyncRegistry"
 

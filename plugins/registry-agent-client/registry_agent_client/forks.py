@@ -6,8 +6,6 @@ so a child that never uses it costs nothing. Services and locks stay the parent'
 resume, because its event loop is the application's: it raises `Forked`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures.thread  # noqa: F401  # its own hook takes a mutex, and must run after ours
 import os

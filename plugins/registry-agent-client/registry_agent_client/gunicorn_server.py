@@ -1,7 +1,5 @@
 """What the client must know about gunicorn, whose master listens before any worker can answer."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

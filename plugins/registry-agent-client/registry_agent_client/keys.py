@@ -1,11 +1,9 @@
 """The key-value store."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import AsyncGenerator
 from contextlib import suppress
-from typing import Any
+from typing import Any, override
 
 import httpx
 import msgspec
@@ -35,6 +33,7 @@ class Entry(msgspec.Struct, frozen=True, rename="pascal"):
         """The value as UTF-8."""
         return self.value.decode()
 
+    @override
     def __repr__(self) -> str:
         # Leave out the value, which may be a secret.
         return f"Entry(key={self.key!r}, modify_index={self.modify_index})"
@@ -96,7 +95,7 @@ class Keys:
         return KeyWatch(Watch(self._connection, path_of(KV, key), {}, accept=[404]))
 
 
-class KeyWatch(AsyncGenerator[Entry | None, None]):
+class KeyWatch(AsyncGenerator[Entry | None]):
     """Iterates over a key's changes. It sends requests only while the caller awaits a change."""
 
     def __init__(self, watch: Watch) -> None:
@@ -108,14 +107,16 @@ class KeyWatch(AsyncGenerator[Entry | None, None]):
         """Why the last entry may be out of date; "" if it is current."""
         return self._freshness.error
 
+    @override
     async def asend(self, value: None) -> Entry | None:
         return await self._entries.asend(value)
 
+    @override
     async def athrow(self, *error: Any) -> Entry | None:
         return await self._entries.athrow(*error)
 
 
-async def _versions(watch: Watch) -> AsyncGenerator[Entry | None, None]:
+async def _versions(watch: Watch) -> AsyncGenerator[Entry | None]:
     known = entry_of(await watch.first())
     yield known
     while True:

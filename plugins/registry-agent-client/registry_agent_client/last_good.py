@@ -1,7 +1,5 @@
 """The last good configuration, in a file that only its user can read, and for forked children."""
 
-from __future__ import annotations
-
 import hashlib
 import mmap
 import os

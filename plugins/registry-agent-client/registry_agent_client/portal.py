@@ -1,20 +1,14 @@
 """An event loop in a thread, through which synchronous code uses async objects."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
-from typing import ParamSpec, TypeVar
 
 from . import forks, threads, uwsgi_server
 from .connection import CLEANUP_S
 from .errors import Closed, crash_name
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _LoopThread:
@@ -106,7 +100,9 @@ class Portal:
             resuming.result()
             self._resuming = None
 
-    def call(self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+    def call[**P, T](
+        self, function: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call an async function, and wait for its result. Ctrl-C cancels it."""
         self.resume()
         with self._mutex:
@@ -124,7 +120,7 @@ class Portal:
                 call.ended.wait(CLEANUP_S)
 
     @contextmanager
-    def enter(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
+    def enter[T](self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
         """Use an async context manager in a synchronous `with` block.
 
         The manager cannot suppress the block's exception. A forked child does not call `__aexit__`.
@@ -146,12 +142,12 @@ class Portal:
             raise
         leave(None)
 
-    def iterate(self, values: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    def iterate[T](self, values: AsyncGenerator[T]) -> Generator[T]:
         """Yield the values of an async generator, until it ends or the portal closes."""
         while True:
             try:
                 value = self.call(values.__anext__)
-            except (StopAsyncIteration, Closed):
+            except StopAsyncIteration, Closed:
                 return
             yield value
 

@@ -4,8 +4,6 @@ Connecting to the port would not be reliable: it may reach the previous process,
 is mapped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

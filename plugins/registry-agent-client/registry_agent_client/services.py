@@ -1,7 +1,5 @@
 """Registers an instance of a service, and keeps its TTL check current."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

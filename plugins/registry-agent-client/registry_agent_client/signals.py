@@ -5,8 +5,6 @@ intercepts the signal, and sends it again later. It uses a thread, since the eve
 stuck.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

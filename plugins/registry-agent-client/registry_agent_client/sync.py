@@ -4,15 +4,13 @@ Each class here passes its calls to its async twin, which documents them. Heartb
 changes go on in the client's thread, whatever the application does.
 """
 
-from __future__ import annotations
-
 import atexit
 import builtins
 import os
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any, Generic, Self, TypeVar, Unpack, overload
+from typing import Any, Self, Unpack, overload, override
 
 from . import gunicorn_server, signals, threads
 from .client import ClientOptions, ConfigOptions, Registry
@@ -23,8 +21,6 @@ from .locks import DEFAULT_TTL, Lock
 from .portal import Portal
 from .services import Registration, Service, ServiceOptions
 from .timing import Duration, seconds
-
-T = TypeVar("T")
 
 
 class SyncKeys:
@@ -50,7 +46,7 @@ class SyncKeys:
         return SyncKeyWatch(self._portal, self._keys.watch(key))
 
 
-class SyncKeyWatch(Generator[Entry | None, None, None]):
+class SyncKeyWatch(Generator[Entry | None]):
     """`KeyWatch` for synchronous code."""
 
     def __init__(self, portal: Portal, watch: KeyWatch) -> None:
@@ -63,14 +59,16 @@ class SyncKeyWatch(Generator[Entry | None, None, None]):
         self._portal.resume()
         return self._watch.error
 
+    @override
     def send(self, value: None) -> Entry | None:
         return self._entries.send(value)
 
+    @override
     def throw(self, *error: Any) -> Entry | None:
         return self._entries.throw(*error)
 
 
-class SyncConfig(Generic[T]):
+class SyncConfig[T]:
     """`Config` for synchronous code."""
 
     def __init__(self, portal: Portal, config: Config[T]) -> None:
@@ -94,7 +92,7 @@ class SyncConfig(Generic[T]):
     def error(self) -> str:
         return self._current.error
 
-    def changes(self) -> Generator[T, None, None]:
+    def changes(self) -> Generator[T]:
         return self._portal.iterate(self._current.changes())
 
 
@@ -218,7 +216,7 @@ class SyncRegistry:
         return block
 
     @overload
-    def config(
+    def config[T](
         self, app: str, *, into: type[T], **options: Unpack[ConfigOptions]
     ) -> SyncConfig[T]: ...
 

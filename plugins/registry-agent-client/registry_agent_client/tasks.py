@@ -1,16 +1,12 @@
 """The background tasks of a client, and the values that they keep current."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from . import forks
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__package__)
 
@@ -77,7 +73,7 @@ class Turns:
         return self._mutexes.setdefault(name, asyncio.Lock())
 
 
-class Latest(Generic[T]):
+class Latest[T]:
     """A value that a task replaces. Any thread may read `value`."""
 
     def __init__(self, value: T) -> None:
@@ -100,7 +96,7 @@ class Latest(Generic[T]):
         """Wait for the next `set`."""
         await self._replaced.wait()
 
-    async def values(self) -> AsyncGenerator[T, None]:
+    async def values(self) -> AsyncGenerator[T]:
         """Yield the value now and after each `set`. A slow reader skips to the newest one."""
         while True:
             version = self._version

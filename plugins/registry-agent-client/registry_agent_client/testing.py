@@ -9,8 +9,6 @@ With this line in `conftest.py` instead, each test that uses `local_registry` ge
     pytest_plugins = ["registry_agent_client.testing"]
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -7,8 +7,6 @@ also survives a fork, and stands still while a request computes.
 gevent may patch before or after this module is imported, so each function checks when it is called.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import signal
@@ -18,9 +16,7 @@ from _queue import SimpleQueue  # gevent replaces the class in `queue`
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any, override
 
 #: The most threads for blocking calls, such as health checks. Further calls wait for a thread.
 HELPERS_MAX = 32
@@ -139,6 +135,7 @@ class EventLoop(asyncio.SelectorEventLoop):
         self._unfinished = 0
         super().__init__()
 
+    @override
     def run_in_executor(  # type: ignore[override]
         self, executor: object, function: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
@@ -155,6 +152,7 @@ class EventLoop(asyncio.SelectorEventLoop):
         self._jobs.put(job)
         return future
 
+    @override
     def close(self) -> None:
         for _ in range(self._helpers):
             self._jobs.put(None)
@@ -179,7 +177,7 @@ class EventLoop(asyncio.SelectorEventLoop):
             deliver()
 
 
-class Call(Generic[T]):
+class Call[T]:
     """Runs an async function on the event loop of another thread.
 
     It replaces `asyncio.run_coroutine_threadsafe`, whose future has locks that gevent patches.

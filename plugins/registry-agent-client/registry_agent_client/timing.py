@@ -1,7 +1,5 @@
 """Durations, the clock of deadlines, and pauses between attempts."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """What the client must know about uWSGI, which forks and handles signals without telling Python."""
 
-from __future__ import annotations
-
 import sys
 
 

@@ -1,11 +1,9 @@
 """Reads the configuration from the file in `REGISTRY_VALUES_FILE`, where there is no agent."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -16,10 +14,8 @@ from .environment import VALUES_FILE
 from .errors import ConfigRejected
 from .tasks import Latest
 
-T = TypeVar("T")
 
-
-async def config_from_file(connection: Connection, into: type[T]) -> Config[T]:
+async def config_from_file[T](connection: Connection, into: type[T]) -> Config[T]:
     """Return a configuration that never changes.
 
     Raises `ValueError` if the file is unreadable or no JSON object, and `ConfigRejected`.
@@ -29,7 +25,7 @@ async def config_from_file(connection: Connection, into: type[T]) -> Config[T]:
     return Config(connection, Latest(value), Latest(Status(None)), Freshness(connection, math.inf))
 
 
-def _read(path: str, into: type[T]) -> T:
+def _read[T](path: str, into: type[T]) -> T:
     subject = f"{VALUES_FILE}={path}"
     try:
         body = Path(path).read_bytes()

@@ -5,8 +5,6 @@ on a file. The system frees the lock of a process that is killed. The last worke
 lock exclusively while it deregisters, so that a successor registers afterwards.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -1,7 +1,5 @@
 """An agent for each file of tests, and a cable to it that a test can cut."""
 
-from __future__ import annotations
-
 import os
 import sys
 import uuid

@@ -1,7 +1,5 @@
 """The examples of the README as their readers run them, and an application in a failing cluster."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,7 +1,5 @@
 """Keys, services, discovery and locks, with our agent and with Consul's."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The configuration: changes, rejections, the file on disk, and reports."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

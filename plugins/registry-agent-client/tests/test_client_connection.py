@@ -1,7 +1,5 @@
 """The way to the agent: the environment, TLS, retries and cancellation."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import sys

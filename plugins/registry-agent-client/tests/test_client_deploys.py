@@ -1,7 +1,5 @@
 """Real servers that start and stop, and a client that starts while the servers are away."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """A client that was opened before a fork. Each scene runs in an interpreter of its own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

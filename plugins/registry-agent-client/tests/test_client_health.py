@@ -1,7 +1,5 @@
 """`health=`: the agent's HTTP check beside the heartbeat."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The files of the manual's page "Python applications", under real servers and under pytest."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

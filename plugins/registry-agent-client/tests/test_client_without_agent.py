@@ -1,7 +1,5 @@
 """`REGISTRY_VALUES_FILE`, and what a program says if it has neither that file nor an agent."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Saves verified snapshots of the registry on a schedule, and deletes old ones."""
 
-from __future__ import annotations
-
 from html import escape
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Finds out whether the last backup could be restored: for `status` and `backup verify`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

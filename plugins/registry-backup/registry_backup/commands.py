@@ -1,7 +1,5 @@
 """The commands `registry backup status`, `now` and `verify`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator

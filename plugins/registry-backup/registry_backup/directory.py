@@ -5,8 +5,6 @@ series, so the backups of an empty new cluster cannot push out older data. The s
 the cluster's id, the origin of restored data, and "extra" for an unscheduled backup.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ The status is written by compare-and-swap, and old files are deleted only after 
 if two leaders overlap, the slower one leaves an extra snapshot and changes nothing else.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -197,7 +195,7 @@ class Schedule:
         self.context.logger.error("the backup failed: %s", text)
         try:
             await self._write(replace(status, failure=failure), index)
-        except (OSError, RegistryError):  # the store may be on the same full disk
+        except OSError, RegistryError:  # the store may be on the same full disk
             self._unstored = {index: failure}
 
     async def _read(self) -> tuple[Status, int]:

@@ -1,7 +1,5 @@
 """The replicated record of the last backup and failure, which determines the next due time."""
 
-from __future__ import annotations
-
 import msgspec
 
 #: The pause after a failure, unless the interval is shorter.

@@ -1,7 +1,5 @@
 """Backups of a running agent: schedule, trial load, retention, status and permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -409,7 +407,7 @@ def test_retention_spares_the_latest_snapshot_and_foreign_files(tmp_path: Path) 
         return directory.publish(directory.partial_path(1), time_ms, info, is_extra=False)
 
     foreign.add(save(1, 1, origin="b" * 36))
-    *_, newest, latest = map(save, (2_000, 99_000, 3_000, 1_005), (8, 9, 10, 7))
+    *_, newest, latest = map(save, (2_000, 99_000, 3_000, 1_005), (8, 9, 10, 7), strict=False)
     assert latest.name == "dc1-19700101T000001.005Z-7-aaaaaaaa.snap"
     assert directory.prune(2, latest) == 2
     assert set(tmp_path.iterdir()) == {*foreign, newest, latest}

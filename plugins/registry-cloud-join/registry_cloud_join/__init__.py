@@ -4,8 +4,6 @@ Each provider is a module with `validate` and `discover`. A vendor's library is 
 first look-up, so agents that do not use it do not load it.
 """
 
-from __future__ import annotations
-
 from registry.hooks import DiscoveryProvider, hookimpl
 
 

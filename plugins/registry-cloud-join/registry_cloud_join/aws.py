@@ -1,7 +1,5 @@
 """`provider=aws`: the running EC2 instances or ECS tasks with a tag."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

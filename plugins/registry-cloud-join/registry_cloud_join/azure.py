@@ -1,7 +1,5 @@
 """`provider=azure`: the network interfaces with a tag, or those of a scale set."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

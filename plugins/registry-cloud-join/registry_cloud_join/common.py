@@ -1,7 +1,5 @@
 """What all providers need: checks of arguments, paging, and errors that name the remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """`provider=gce`: the running instances of Compute Engine with a network tag or a label."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Any

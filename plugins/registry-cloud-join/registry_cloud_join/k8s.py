@@ -1,7 +1,5 @@
 """`provider=k8s`: the running and ready pods that match the selectors."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Each provider with its vendor's library, against moto or a stub of the API."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -8,8 +8,6 @@
 The README says which parts of the move are in the agent, and why.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns a function into a `CliCommand` with the usual flags for the HTTP API."""
 
-from __future__ import annotations
-
 import inspect
 from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
 from collections.abc import Callable

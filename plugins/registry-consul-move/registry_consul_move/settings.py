@@ -1,7 +1,5 @@
 """The settings below `plugins.settings.consul-move`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

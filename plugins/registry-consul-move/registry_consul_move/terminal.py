@@ -1,7 +1,5 @@
 """Prints the progress of a command, also after its terminal has died."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """`ACL`: what a client agent learns about a token."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """What `from-consul check` concludes from what it has read."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -3,8 +3,6 @@
 Messages are written and read here by their field numbers, without the bridge's schema.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

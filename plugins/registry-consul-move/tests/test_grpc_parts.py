@@ -1,7 +1,5 @@
 """The gRPC transport with clients that misbehave, and a subscription at a server that lags."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import tracemalloc

@@ -1,7 +1,5 @@
 """Calls that only Consul's later versions make. `tests/from_consul` has those of 1.7."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry_consul_move.bridge import codec

@@ -1,7 +1,5 @@
 """Each method that a client agent of Consul 1.7 to 1.16 calls is served, or refused by name."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -3,8 +3,6 @@
 The objects, the rules and the judge are those of `tests/security/test_leaks.py`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

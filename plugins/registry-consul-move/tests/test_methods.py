@@ -4,8 +4,6 @@
 make: those of later versions, and invalid ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

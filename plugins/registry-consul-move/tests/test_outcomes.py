@@ -1,7 +1,5 @@
 """The commands report success only if they have seen it, and otherwise say what to do."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock

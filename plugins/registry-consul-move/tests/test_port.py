@@ -1,7 +1,5 @@
 """Consul's first bytes, TLS and `auto_encrypt` on the server port of a real agent."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import ssl

@@ -1,7 +1,5 @@
 """The calls on the streams of a connection, which is a queue here."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """A command goes on when its terminal, or the reader of its pipe, dies."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

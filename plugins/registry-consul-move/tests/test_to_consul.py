@@ -1,7 +1,5 @@
 """The rules of `to-consul`. `tests/from_consul/test_way_back.py` runs it with a real Consul."""
 
-from __future__ import annotations
-
 import base64
 import shlex
 from contextlib import suppress

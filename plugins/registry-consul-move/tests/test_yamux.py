@@ -1,7 +1,5 @@
 """The yamux core: frames in, events and frames out."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

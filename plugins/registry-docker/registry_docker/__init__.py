@@ -4,8 +4,6 @@
 `lifecycle` decides when these instances are listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 
 from registry.hooks import PluginContext, ServiceSource, SourcedService, hookimpl

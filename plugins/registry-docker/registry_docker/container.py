@@ -4,8 +4,6 @@ Docker writes `null` for many empty lists and objects.
 Source: https://docs.docker.com/reference/api/engine/
 """
 
-from __future__ import annotations
-
 import math
 import re
 import signal

@@ -4,8 +4,6 @@ After each event its container is read again, so repeated and late events do no 
 container is read in a task of its own: Docker can hang on one container and answer for the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

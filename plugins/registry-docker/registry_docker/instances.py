@@ -4,8 +4,6 @@ Labels are untrusted: they also come with the image. So they never choose an add
 goes only to a port of the container. In the host's network, that is any port of the host.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Literal, NamedTuple, cast, get_args

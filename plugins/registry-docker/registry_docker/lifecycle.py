@@ -11,8 +11,6 @@ Docker's events can:
 No event has the value of `docker stop -t`. Until the exit, a stop looks like `docker kill -s TERM`.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 from collections.abc import Mapping

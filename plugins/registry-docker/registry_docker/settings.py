@@ -1,7 +1,5 @@
 """The settings in `plugins.settings.docker`."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from typing import Annotated

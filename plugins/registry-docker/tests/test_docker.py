@@ -1,7 +1,5 @@
 """The instances for a container's labels, and an agent that follows an imitation of Docker."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

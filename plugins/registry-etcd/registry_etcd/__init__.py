@@ -1,7 +1,5 @@
 """A log engine for the registry: the replicated log in etcd. Start at `log.py`."""
 
-from __future__ import annotations
-
 import os
 
 from registry.hooks import ExternalLog, LogEngine, hookimpl

@@ -4,8 +4,6 @@ A failed call is never retried on another member. The first member may have exec
 the retry would then be refused, which the caller takes to mean that nothing was written.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 
@@ -50,7 +48,7 @@ class EtcdClient:
         except EtcdRefused:
             raise
         # Switch members after a cancellation too: a hung member shows only as a caller's timeout.
-        except (EtcdError, asyncio.CancelledError):
+        except EtcdError, asyncio.CancelledError:
             if not member.is_logging_in:
                 await self.leave(member)
             raise

@@ -4,8 +4,6 @@ etcd limits a read by keys, not by bytes. So small and large batches have separa
 and one read takes many small batches and a few large ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ is always later than the holder's renewal began. It takes over only if the revis
 after the claim's whole duration.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """A gRPC connection to one etcd member. It handles TLS and login, and shortens error messages."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl
@@ -97,7 +95,7 @@ def _read_metric(endpoint: str, settings: Settings, name: bytes) -> int:
                 return int(float(found[1]))
     except TimeoutError:
         raise
-    except (OSError, HTTPException, ValueError):
+    except OSError, HTTPException, ValueError:
         pass  # /metrics may be unreachable behind a gRPC proxy
     return 0
 
@@ -162,7 +160,7 @@ class EtcdMember:
             if self._is_closed:
                 await self.close()
 
-    async def watch(self, request: bytes) -> AsyncGenerator[list[wire.Pair], None]:
+    async def watch(self, request: bytes) -> AsyncGenerator[list[wire.Pair]]:
         """Yield an empty list when the watch has started, then the written keys.
 
         It uses the token of the last call. `close` cancels the calling task.

@@ -1,7 +1,5 @@
 """The settings in `plugins.settings.etcd`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

@@ -7,8 +7,6 @@ another program compacts sooner, our compaction has no effect. The mark survives
 and all clusters under one prefix share it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 
@@ -92,7 +90,7 @@ class Space:
                     await self._client.call("KV/Compact", wire.compaction(revision))
         except EtcdRefused:
             self._permitted_on = None  # so `warnings` asks again
-        except (EtcdError, TimeoutError):
+        except EtcdError, TimeoutError:
             pass  # the server's own calls report an outage, and the next check tries again
 
     async def _move_mark(self) -> int:

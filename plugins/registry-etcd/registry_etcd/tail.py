@@ -5,8 +5,6 @@ append, and needs no history that a compaction could remove. A watch that has en
 never resumed: etcd may have been restored from a backup meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """A real etcd on the loopback address, for tests."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -142,5 +140,5 @@ class LocalEtcd:
             with closing(HTTPConnection("127.0.0.1", self._metrics_ports[member], 2)) as connection:
                 connection.request("GET", path)
                 return connection.getresponse().read().decode()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return ""

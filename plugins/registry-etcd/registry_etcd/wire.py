@@ -4,8 +4,6 @@ The field numbers are those of `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.p
 repository. Encoding: https://protobuf.dev/programming-guides/encoding/
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The engine against a real etcd: the contract, failing members, space, passwords and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """What needs no etcd: the settings, the encoding of messages and the layout of batches."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

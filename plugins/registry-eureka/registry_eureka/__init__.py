@@ -3,8 +3,6 @@
 `writes.py` turns requests into leases and drains. `reads.py` answers from the agent's views.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

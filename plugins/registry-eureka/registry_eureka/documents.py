@@ -1,7 +1,5 @@
 """Shows any instance of the catalog as Eureka would."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Stores Eureka's status overrides as drains, with labels such as "eureka:OUT_OF_SERVICE"."""
 
-from __future__ import annotations
-
 from registry.plugin_api import Api, Drain, Target
 
 _LABELS = {status: f"eureka:{status}" for status in ("DOWN", "STARTING", "OUT_OF_SERVICE")}

@@ -4,8 +4,6 @@ A document is plain data in the shape of the JSON form: "@name" is an attribute 
 of an element with attributes, and a list a repeated element.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ The service holds the address, the port, the virtual addresses, and the metadata
 accepts. All other fields are stored as JSON in the notes of the lease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal
 
@@ -208,7 +206,7 @@ def from_catalog(service: Service, notes: str) -> Registration | None:
     """The reverse of `to_catalog`. Returns None if the lease was not registered through Eureka."""
     try:
         found = msgspec.json.decode(notes, type=Registration)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     meta = dict(service.meta or {})
     instance = replace(

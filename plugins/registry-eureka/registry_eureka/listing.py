@@ -11,8 +11,6 @@ that is new to the client. It has:
   none. This covers a long pause, and a failover from an agent that was cut off.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

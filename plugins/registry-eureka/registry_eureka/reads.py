@@ -1,7 +1,5 @@
 """Eureka's read operations. They answer from the agent's view of all instances."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence
@@ -86,7 +84,7 @@ class Listings:
         except PermissionDenied:
             kept.permissions = None
             raise
-        except (Unavailable, TimeoutError):
+        except Unavailable, TimeoutError:
             if not may_answer:
                 raise
             self.is_outage, kept.rests_until_s = True, time.monotonic() + _OUTAGE_REST_S

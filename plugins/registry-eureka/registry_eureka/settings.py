@@ -1,7 +1,5 @@
 """The settings below `plugins.settings.eureka`."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from typing import Annotated
 

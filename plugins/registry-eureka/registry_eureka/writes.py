@@ -1,7 +1,5 @@
 """Eureka's write operations. They keep no state: every call has the token of the client."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

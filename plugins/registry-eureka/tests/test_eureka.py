@@ -1,7 +1,5 @@
 """Eureka's REST API on a real agent."""
 
-from __future__ import annotations
-
 import json
 import sys
 import uuid

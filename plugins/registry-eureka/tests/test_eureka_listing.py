@@ -1,7 +1,5 @@
 """What a delta has, by the time and by the client."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

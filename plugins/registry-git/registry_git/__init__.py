@@ -4,8 +4,6 @@ Start with `following.py`, the leader's task. `git.py` fetches a commit, and `we
 git host announce a push. The plugin itself may release nothing: each repository has a token.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from registry.hooks import (

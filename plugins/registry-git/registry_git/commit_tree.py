@@ -1,12 +1,11 @@
 """The files of a commit, from the output of `git ls-tree` and `git cat-file`. It opens no file."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import PurePosixPath
+from typing import override
 
 from registry.errors import FilesError
 from registry.plugin_api import EntryKind, FileTree, TreeEntry, TreePath
@@ -70,9 +69,11 @@ class CommitTree(FileTree):
                 case _:
                     raise FilesError(_DAMAGED)
 
+    @override
     def entries_of(self, folder: TreePath) -> Mapping[str, TreeEntry]:
         return self._folders.get(folder, {})
 
+    @override
     def target_of(self, link: TreePath) -> PurePosixPath:
         if link not in self.links:
             raise OSError(errno.ENAMETOOLONG, "its target is too long")
@@ -80,5 +81,6 @@ class CommitTree(FileTree):
             self._targets[link] = PurePosixPath(os.fsdecode(self.content_of(link)))
         return self._targets[link]
 
+    @override
     def content_of(self, file: TreePath) -> bytes:
         return self._blobs[self._ids[file]]

@@ -8,8 +8,6 @@ What is wrong with a commit is recorded with that commit, for its author. A find
 an operator must repair, such as an unreachable git host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ no name or link of a commit reaches the file system, and `.gitattributes` has no
 checked before a blob is read. git runs without the host's configuration, and fetches no submodule.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The settings in `plugins.settings.git`. No error quotes a URL, which may have a password."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path, PurePosixPath

@@ -4,8 +4,6 @@ The request only makes the leader look at the branch. Its body is never parsed, 
 replayed or forged with a stolen secret cannot choose what is released.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 from collections.abc import Mapping

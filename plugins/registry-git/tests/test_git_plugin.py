@@ -1,7 +1,5 @@
 """The plugin with one agent and a real git host. `tests/plugins/test_git.py` has a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import json

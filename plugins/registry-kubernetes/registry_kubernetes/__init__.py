@@ -4,8 +4,6 @@ On the leader, `watching` follows the API, `instances` derives what the catalog 
 `mirror` writes the differences.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.hooks import LeaderTask, PluginContext, hookimpl

@@ -3,8 +3,6 @@
 The work for a changed slice depends on that slice only, not on the size of its Service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -6,12 +6,11 @@ no event arrives: endpoints that vanished under an earlier leader, and writes by
 deposed leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import aclosing
 from functools import partial
+from itertools import batched
 from typing import Any
 
 from lightkube.resources import core_v1
@@ -216,9 +215,9 @@ class Mirror:
             own = [each.id for each in services if _is_own(each)]
             # Remove the instances before the node: thousands in one command would stall the
             # servers.
-            for start in range(0, len(own), WRITES_MAX):
+            for part in batched(own, WRITES_MAX, strict=False):
                 async with task_group() as group:
-                    for each in own[start : start + WRITES_MAX]:
+                    for each in part:
                         group.create_task(catalog.deregister(node.node, service_id=each))
             if len(own) == len(services):
                 await catalog.deregister(node.node)

@@ -1,7 +1,5 @@
 """The settings in `plugins.settings.kubernetes-sync`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Literal
 

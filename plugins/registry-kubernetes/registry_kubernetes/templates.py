@@ -1,7 +1,5 @@
 """Decides whether a Service is mirrored, and reads what its instances have in common."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -3,15 +3,13 @@
 Source: https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from http import HTTPStatus
-from typing import Any, cast
+from typing import Any, cast, override
 
 import httpx2
 import msgspec
@@ -169,13 +167,13 @@ def connect(kubeconfig: str) -> AsyncClient:
     if not kubeconfig:
         try:
             return _client(KubeConfig.from_service_account(SERVICE_ACCOUNT))
-        except (ConfigError, KeyError):
+        except ConfigError, KeyError:
             raise ConfigError(
                 "not running in a pod with a service account; set kubeconfig"
             ) from None
     try:
         return _client(KubeConfig.from_file(kubeconfig))
-    except (yaml.YAMLError, LookupError, TypeError, ValueError, AttributeError, AssertionError):
+    except yaml.YAMLError, LookupError, TypeError, ValueError, AttributeError, AssertionError:
         # The error's own text may quote a line with a token.
         raise ConfigError(f"{kubeconfig} is not a kubeconfig with a cluster and a user") from None
 
@@ -197,8 +195,10 @@ class _Transport(httpx2.AsyncBaseTransport):
     def __init__(self, context: ssl.SSLContext) -> None:
         self._client = httpx2.AsyncClient(verify=context)
 
+    @override
     async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
         return await self._client.send(request, stream=True)
 
+    @override
     async def aclose(self) -> None:
         await self._client.aclose()

@@ -3,8 +3,6 @@
 The accounts have the RBAC rules that the documents give.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

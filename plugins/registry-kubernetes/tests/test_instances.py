@@ -1,7 +1,5 @@
 """From Services and EndpointSlices to instances, without a server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

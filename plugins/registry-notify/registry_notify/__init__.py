@@ -5,8 +5,6 @@ puts messages into an outbox, and `sending` delivers them. `outages` finds what 
 `incidents` decides when that is worth a message.
 """
 
-from __future__ import annotations
-
 from registry.hooks import LeaderTask, hookimpl
 from registry.plugin_api import Rule
 

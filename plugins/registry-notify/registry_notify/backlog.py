@@ -4,8 +4,6 @@ Apprise does not say why a delivery failed, so a refused message looks like a ch
 Only a later message tells the two apart: if the chat accepts it, the chat is up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

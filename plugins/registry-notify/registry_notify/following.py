@@ -5,8 +5,6 @@ triggers a fresh look at the health of the services. So no alarm is lost if the 
 drops entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Decides when to send the alarm and the recovery message of an outage. It reads no clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 

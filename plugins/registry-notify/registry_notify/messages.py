@@ -1,7 +1,5 @@
 """The messages, and the two keys of the plugin's store that hold them until they are sent."""
 
-from __future__ import annotations
-
 import re
 import time
 import uuid

@@ -1,7 +1,5 @@
 """Finds the services that are down now. It reads only the services that have a failing check."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 

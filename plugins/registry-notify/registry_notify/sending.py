@@ -1,7 +1,5 @@
 """Delivers the messages of the outbox, and reports each attempt to `registry status`."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """The settings in `plugins.settings.notify`."""
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Annotated
 

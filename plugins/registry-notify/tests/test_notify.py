@@ -1,7 +1,5 @@
 """What a real HTTP receiver gets from real agents."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Keeps the replicated log of the registry in PostgreSQL. Start at `log.py`."""
 
-from __future__ import annotations
-
 from registry.hooks import ExternalLog, LogEngine, hookimpl
 
 from .settings import Settings

@@ -5,8 +5,6 @@ database after a cancelled call. This pool closes the socket of a cancelled call
 request: that would make a commit visible before a synchronous standby has it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

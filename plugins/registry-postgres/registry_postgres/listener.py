@@ -4,8 +4,6 @@ Behind a connection pooler such as PgBouncer, the listener polls instead. A LIST
 one of the pooler's connections to the database, not with our connection to the pooler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import suppress

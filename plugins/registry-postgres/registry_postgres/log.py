@@ -6,8 +6,6 @@ same count for the holder's `ttl_s`, on its own monotonic clock, takes the claim
 on that count.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The texts of errors and warnings, each with its remedy."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator, Mapping, Sequence

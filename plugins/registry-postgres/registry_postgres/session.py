@@ -5,8 +5,6 @@ pooler, each statement may run in another backend, which other clients share. Th
 unnamed, carries its settings, and leaves nothing behind. Both take one round trip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -166,6 +164,6 @@ async def _connect(address: Address, settings: Settings, tls: Sequence[Tls]) -> 
             return await connect(ssl=choice)
         except asyncpg.InvalidPasswordError:
             raise
-        except (ConnectionError, asyncpg.InvalidAuthorizationSpecificationError):
+        except ConnectionError, asyncpg.InvalidAuthorizationSpecificationError:
             pass  # the host has no TLS, or its pg_hba.conf allows this role only without TLS
     return await connect(ssl=tls[-1])

@@ -1,9 +1,7 @@
 """The settings in `plugins.settings.postgres`."""
 
-from __future__ import annotations
-
 import re
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, override
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
@@ -23,6 +21,7 @@ class Address(NamedTuple):
     host: str
     port: int
 
+    @override
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 

@@ -1,7 +1,5 @@
 """Runs the installed PostgreSQL and PgBouncer on free loopback ports, for tests and examples."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Turns the TLS settings into values for the `ssl` argument of `asyncpg.connect`."""
 
-from __future__ import annotations
-
 import os
 import ssl
 

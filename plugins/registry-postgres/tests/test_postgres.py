@@ -1,7 +1,5 @@
 """The plugin against a real PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

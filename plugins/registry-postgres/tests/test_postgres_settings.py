@@ -1,7 +1,5 @@
 """URLs, and the settings that are refused."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Rolls a release back if Prometheus shows worse metrics for the instances that have it."""
 
-from __future__ import annotations
-
 from registry.hooks import PluginContext, RolloutJudge, RolloutStep, StepVerdict, hookimpl
 
 from .settings import Settings

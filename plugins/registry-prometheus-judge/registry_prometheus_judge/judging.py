@@ -1,7 +1,5 @@
 """Compares the metrics of instances on a new release with other instances, or with the past."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

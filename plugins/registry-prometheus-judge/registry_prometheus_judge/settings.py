@@ -1,7 +1,5 @@
 """The settings in `plugins.settings.prometheus-judge`."""
 
-from __future__ import annotations
-
 import re
 from string import Template
 from typing import Annotated, Literal

@@ -1,7 +1,5 @@
 """The verdicts for prepared answers, and rollouts with a real Prometheus."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

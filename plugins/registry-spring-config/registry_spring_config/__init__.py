@@ -1,7 +1,5 @@
 """Serves releases with the protocol of Spring Cloud Config, below `/spring-config/`."""
 
-from __future__ import annotations
-
 from starlette.routing import Mount, Route, Router
 
 from registry.hooks import HttpRoute, hookimpl

@@ -7,8 +7,6 @@ and the AES key is derived from that random password.
 The functions import `cryptography` themselves, so that an agent without keys does not load it.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re
@@ -84,7 +82,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True,
                 key = pkcs12.load_key_and_certificates(data, password)[0]
             else:
                 key = load_pem_private_key(data, password)
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, UnsupportedAlgorithm:
             key = None
         if not isinstance(key, RSAPrivateKey):
             raise ValueError(f"{self.file} has no private RSA key, or password_file does not fit")
@@ -116,7 +114,7 @@ def _text_or_none(decrypt: Callable[[str], bytes], text: str) -> str | None:
 
     try:
         return decrypt(text).decode()
-    except (ValueError, InvalidTag):
+    except ValueError, InvalidTag:
         return None
 
 

@@ -1,7 +1,5 @@
 """Replaces the `{cipher}` values of one answer, if the token of the request may read them."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress

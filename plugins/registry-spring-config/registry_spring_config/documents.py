@@ -1,7 +1,5 @@
 """Writes a merged configuration in which values are decrypted and placeholders are filled in."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

@@ -1,13 +1,11 @@
 """The HTTP endpoints of Spring Cloud Config Server. They read with the client's own token."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import ChainMap
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 import msgspec
@@ -26,8 +24,6 @@ from .documents import rewritten
 from .placeholders import Placeholders
 from .settings import REFRESH_META, Settings
 from .sources import Source, property_sources
-
-T = TypeVar("T")
 
 #: How long `LateReports` waits after a read of the profile `default` for a read of other profiles.
 LATE_S: Final = 5.0
@@ -152,7 +148,7 @@ async def _decrypter(request: Request, app: str, found: Configuration) -> Decryp
     return await Decrypter.of(request, app, profiles, found.repository)
 
 
-async def _compute(work: Callable[[], T]) -> T:
+async def _compute[T](work: Callable[[], T]) -> T:
     return await asyncio.get_running_loop().run_in_executor(_workers, work)
 
 

@@ -3,8 +3,6 @@
 A placeholder stays if it has neither a value nor a default, or if its value leads back to it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The plugin `spring-refresh`. It is separate, so that it runs only where it has settings."""
 
-from __future__ import annotations
-
 from registry.hooks import LeaderTask, PluginContext, hookimpl
 from registry.plugin_api import Rule
 

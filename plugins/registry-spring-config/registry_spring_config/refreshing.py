@@ -6,8 +6,6 @@ and no token, goes to the instance's own address within `networks`, has a path t
 `/refresh`, and follows no redirect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket
@@ -15,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequ
 from contextlib import aclosing, suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import Final
 
 import httpx
 
@@ -24,8 +22,6 @@ from registry.hooks import PluginContext
 from registry.plugin_api import InstanceHealth, InstanceReport, set_peer_rules, task_group
 
 from .settings import REFRESH_META, RefreshSettings
-
-T = TypeVar("T")
 
 #: The most services that are followed. Each takes one of the blocking reads that all plugins share.
 SERVICES_MAX: Final = 4096
@@ -159,7 +155,7 @@ def _registered(instance: InstanceHealth) -> tuple[str, str, int, str]:
     return scheme, service.address or instance.node.address, service.port, meta[REFRESH_META]
 
 
-async def _for_each(
+async def _for_each[T](
     lists: AsyncIterator[Collection[T]], work: Callable[[T], Coroutine[None, None, None]]
 ) -> None:
     """Run one `work` task per item in the latest list. Cancel it when its item disappears."""

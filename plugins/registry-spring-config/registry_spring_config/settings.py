@@ -1,7 +1,5 @@
 """The settings of the plugins `spring-config` and `spring-refresh`."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address, ip_network
 from typing import Final
 

@@ -5,8 +5,6 @@ outranks the jar's `application-PROFILE.yml`, and any other name does not. The n
 outranks all files.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """`{cipher}` values on a real agent. `tests/clients` tries RSA keys with Spring's own server."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

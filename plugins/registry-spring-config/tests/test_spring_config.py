@@ -1,7 +1,5 @@
 """Spring Cloud Config's protocol on a real agent. `tests/clients` runs Spring's own client."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import ChainMap

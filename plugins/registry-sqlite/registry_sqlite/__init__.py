@@ -1,7 +1,5 @@
 """A storage engine for the registry: one SQLite database, readable with any SQLite tool."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

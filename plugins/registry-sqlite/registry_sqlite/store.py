@@ -14,8 +14,6 @@ A snapshot is a read transaction on its own connection. Staged pairs go to a sep
 or none. The protocol does not require that.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
@@ -24,7 +22,7 @@ import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, override
 
 from registry.errors import Corrupt, DiskFull, Locked, StorageError
 from registry.hooks import Batch, Staged, check_format
@@ -115,6 +113,7 @@ class _Snapshot(_View):
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM pairs LIMIT 1").fetchone()
 
+    @override
     def close(self) -> None:
         super().close()
         self._store.forget(self)
@@ -258,6 +257,7 @@ class SqliteStore(_View):
     def forget(self, snapshot: _Snapshot) -> None:
         self._snapshots.discard(snapshot)
 
+    @override
     def close(self) -> None:
         if self._connection is None:
             return

@@ -1,7 +1,5 @@
 """The engine fulfils the contract of storage engines, and reports damaged files clearly."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

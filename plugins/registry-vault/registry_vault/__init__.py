@@ -3,8 +3,6 @@
 `vault.py` reads Vault, and `following.py` decides what to release.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.hooks import Finding, LeaderTask, PluginContext, SelfCheck, hookimpl

@@ -8,8 +8,6 @@ Versions are ordered by their time of creation. Their numbers start again when a
 with its metadata, and repeat after Vault is restored from a backup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The plugin's settings, which the README describes."""
 
-from __future__ import annotations
-
 from typing import Annotated
 from urllib.parse import urlsplit
 

@@ -4,13 +4,11 @@ The texts of hvac's and requests' exceptions can quote a response or the token, 
 this module repeats them, or has them as its cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, override
 from urllib.parse import urlsplit
 
 import hvac
@@ -103,6 +101,7 @@ class _PeerRulesAdapter(HTTPAdapter):
         super().__init__()
         self._context = set_peer_rules(create_urllib3_context())
 
+    @override
     def build_connection_pool_key_attributes(self, *arguments: Any, **options: Any) -> Any:
         host, pool = super().build_connection_pool_key_attributes(*arguments, **options)
         return host, {**pool, "ssl_context": self._context}

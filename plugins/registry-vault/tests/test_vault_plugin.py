@@ -1,7 +1,5 @@
 """The plugin in one agent, with a real Vault. `tests/plugins/test_vault.py` has a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Configuration and definition files of the registry in YAML and TOML."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -3,14 +3,12 @@
 Errors are one line with file and line number.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Mapping
 from datetime import date, datetime, time
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import yaml
 
@@ -22,6 +20,7 @@ _TOML_PLACE = re.compile(r" \(at line (\d+), column \d+\)$")
 class _Loader(yaml.SafeLoader):
     """Loads plain data: `no`, `on` and dates stay text, and duplicate keys are errors."""
 
+    @override
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
         """Refuse duplicates before `<<` merges other keys in, since those may be overridden."""
         node = super().compose_mapping_node(anchor)

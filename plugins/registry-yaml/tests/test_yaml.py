@@ -1,7 +1,5 @@
 """YAML and TOML give the same result as JSON, and errors with file and line."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

@@ -20,8 +20,6 @@ send such a read during an election, so it never gets the extra rights of the do
 No policy extends a token beyond its expiration time. The `agent_recovery` token needs no server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

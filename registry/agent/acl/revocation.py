@@ -1,7 +1,5 @@
 """Ends blocking requests and streamed responses when the permissions of their token change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """The tokens that an agent uses itself: from the configuration, or set over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

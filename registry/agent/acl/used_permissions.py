@@ -1,7 +1,5 @@
 """Collects the permissions that tokens use on this agent, until they are reported to a server."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

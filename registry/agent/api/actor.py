@@ -1,13 +1,11 @@
 """`Actor`: runs the calls of a plugin on the agent's event loop, with the right token."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, Literal, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -40,10 +38,6 @@ from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
 from registry.values.text.durations import SECOND
-
-V = TypeVar("V")
-T = TypeVar("T")
-C = TypeVar("C", bound=Command)
 
 #: The kind of data that a call accesses: a key, a key prefix, a service, a node, or an API path.
 Subject = Literal["key", "prefix", "service", "node", "path"]
@@ -147,14 +141,14 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
 
     # Calls
 
-    async def run(self, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
+    async def run[T](self, work: Callable[[], Awaitable[T]], *, blocks: bool = False) -> T:
         """Await `work` on the agent's event loop, once the caller's `budget` admits it."""
         admitted = self._admitted(work, blocks)
         if asyncio.get_running_loop() is self.loop:
             return await admitted
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(admitted, self.loop))
 
-    async def _admitted(self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
+    async def _admitted[T](self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
         urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
         before = current_caller.set(self.caller)
         try:
@@ -179,11 +173,11 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     def _at_home(self) -> Caller:
         return Caller.of(self.agent, self.current_token(), accepts_stale=self.accepts_stale)
 
-    def prepared(self, command: C) -> C:
+    def prepared[C: Command](self, command: C) -> C:
         """Return a validated copy with this actor as its origin. Raises `Rejected`."""
         return _validated(replace(command, origin=self.origin), encode_command, decode_command)
 
-    async def write(self, command: Command[T]) -> T:
+    async def write[T](self, command: Command[T]) -> T:
         """Execute a command and return its result. A `Refused` result raises `CommandRefused`."""
         valid = self.prepared(command)
         return _accepted(await self.run(lambda: self.target().write(valid)))
@@ -192,7 +186,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         wait_s = min(wait_s, self.agent.config.max_query_time_ns / SECOND) if index else 0
         return replace(self.options, min_index=index, wait_ms=math.ceil(wait_s * 1000))
 
-    async def fetch(
+    async def fetch[T](
         self,
         query: Query[T | Refused],
         index: int = 0,
@@ -217,7 +211,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         index = found.index or 1
         return Result(value, index, found.known_leader, found.last_contact_ms, found.filtered)
 
-    def read(
+    def read[V, T](
         self, query: Query[V | Refused], validate: Callable[[], None], convert: Callable[[V], T]
     ) -> Read[T]:
         """Return a read of `query`. Each run calls `validate`, and passes the part of the result
@@ -237,7 +231,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         return Read(run)
 
 
-def with_value(result: Result[Any], value: T) -> Result[T]:
+def with_value[T](result: Result[Any], value: T) -> Result[T]:
     """Return a copy of `result` with another value, which may have another type."""
     return replace(result, value=value)
 
@@ -250,7 +244,7 @@ def plugin_token_denial(decision: Decision) -> PermissionDenied:
     return PermissionDenied(text, decision)
 
 
-def _validated(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> T:
+def _validated[T](message: T, encode: Callable[[T], bytes], decode: Callable[[bytes], object]) -> T:
     """Return a copy with validated types, which shares no list or dictionary with the plugin."""
     try:
         return cast("T", decode(encode(message)))
@@ -258,7 +252,7 @@ def _validated(message: T, encode: Callable[[T], bytes], decode: Callable[[bytes
         raise Rejected(f"invalid argument: {error.__cause__ or error}") from error
 
 
-def _accepted(result: T | Refused) -> T:
+def _accepted[T](result: T | Refused) -> T:
     if isinstance(result, Refused):
         raise CommandRefused(result.reason, result.kind)
     return result

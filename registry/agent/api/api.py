@@ -1,12 +1,10 @@
 """`AgentApi`: all parts of the API for one actor."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable
 from functools import cached_property
-from typing import TypeVar, get_args
+from typing import get_args
 
 from msgspec.structs import replace
 
@@ -34,8 +32,6 @@ from registry.plugin_api import (
 )
 from registry.runtime.shares import CallBudget
 from registry.state.base import ReadOptions, WriteOrigin
-
-T = TypeVar("T")
 
 
 class AgentApi:
@@ -71,7 +67,7 @@ class AgentApi:
     def leases(self) -> Leases:
         return self._of_feature(lambda each: each.leases, "does not support leases")
 
-    def _of_feature(
+    def _of_feature[T](
         self, part: Callable[[AgentExtension], Callable[[Actor], T] | None], lack: str
     ) -> T:
         agent = self._actor.agent

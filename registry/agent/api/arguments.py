@@ -3,8 +3,6 @@
 All functions raise `Rejected`. `Actor` validates the other arguments, by encoding the message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from registry.errors import Rejected

@@ -1,7 +1,5 @@
 """Implements `api.catalog` and `api.health` for plugins."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Literal

@@ -1,7 +1,5 @@
 """Implements `api.certificates` for plugins."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

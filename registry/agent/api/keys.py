@@ -1,7 +1,5 @@
 """`api.kv`: keys, locks and transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 

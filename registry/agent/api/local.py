@@ -1,7 +1,5 @@
 """`api.agent`: the services and TTL checks of this agent."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from functools import partial

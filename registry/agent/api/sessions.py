@@ -1,7 +1,5 @@
 """Implements `api.sessions` for plugins."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Implements `api.snapshots` for plugins."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -31,7 +29,7 @@ class AgentSnapshots(msgspec.Struct, frozen=True):
         config = self._actor.agent.config
         return Path(config.data_dir) if config.data_dir and not config.dev_mode else None
 
-    async def save(self) -> AsyncGenerator[bytes, None]:
+    async def save(self) -> AsyncGenerator[bytes]:
         self._actor.reaches("path", "/v1/snapshot")
         self._actor.require("acl", "", "write")
         writer = partial(write_archive, data_dir=self._data_dir)

@@ -1,7 +1,5 @@
 """`context.store`: the private keys of one plugin."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

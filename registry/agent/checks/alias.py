@@ -8,8 +8,6 @@ With access control on, the check sees what its token may read. Only a local ali
 no token.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import nullcontext

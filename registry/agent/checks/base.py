@@ -8,8 +8,6 @@ those of plugins may also implement these protocols, which the agent detects:
 * `TellsTimeout`: the check provides the result for a run that timed out. Built-in types only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Mapping

@@ -3,10 +3,9 @@
 Only the program's own exit status can make a check pass or warn. Any other outcome is critical.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
+from typing import override
 from urllib.parse import quote
 
 import msgspec
@@ -58,6 +57,7 @@ class _FramedTail(OutputTail):
         self._unread = bytearray()
         self._frame_bytes_left = 0
 
+    @override
     def write(self, data: bytes) -> None:
         unread = self._unread
         unread += data

@@ -1,7 +1,5 @@
 """Hides the values of a check's headers in a response that echoes the request."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

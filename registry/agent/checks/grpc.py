@@ -4,8 +4,6 @@ The two messages have one field each, so this module encodes them itself. A requ
 string (the service); a response has field 1, an enum (1 = SERVING).
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

@@ -3,8 +3,6 @@
 A ping needs only a few simple frames, so this module encodes them itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from functools import partial

@@ -3,8 +3,6 @@
 A definition can expect other statuses in place of 2xx, and a text in the body.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from functools import cached_property

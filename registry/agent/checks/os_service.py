@@ -1,7 +1,5 @@
 """OS service checks: the state of a systemd unit."""
 
-from __future__ import annotations
-
 from registry.agent.checks.base import BoundRunner
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart

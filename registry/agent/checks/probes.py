@@ -13,8 +13,6 @@ Three limits apply, each first come, first served:
   that are due together flood neither the event loop nor a target's backlog.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

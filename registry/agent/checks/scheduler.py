@@ -5,8 +5,6 @@ does not delay others, and no check outlives the agent. If a check raises an exc
 critical with the exception's text, and the others continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Script checks: the exit status of a program is the state, its output is the check's output."""
 
-from __future__ import annotations
-
 import signal
 
 from registry.agent.checks.base import BoundRunner, timed_out_text

@@ -1,7 +1,5 @@
 """TCP checks: passing if a connection can be opened, with TLS if configured."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -9,7 +7,7 @@ from collections.abc import Callable
 
 from registry.agent.checks.base import BoundRunner
 from registry.agent.outbound.check_tls import tls_error_text
-from registry.agent.outbound.dialer import P, os_error_text
+from registry.agent.outbound.dialer import os_error_text
 from registry.agent.outbound.overload import raise_if_exhausted
 from registry.config import check_types
 from registry.hooks import CheckResult
@@ -33,7 +31,7 @@ class TcpRunner(BoundRunner):
         return CheckResult(CRITICAL, f"dial tcp {self.definition.tcp}: i/o timeout")
 
 
-async def connect(
+async def connect[P: asyncio.Protocol](
     runner: BoundRunner, protocol: Callable[[], P], address: str, *, tls: bool, alpn: str = ""
 ) -> tuple[asyncio.Transport, P]:
     """Open a connection; with TLS, negotiate `alpn`. Raises `OSError`, `ValueError`."""

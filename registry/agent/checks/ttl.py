@@ -1,8 +1,6 @@
 """TTL checks: the application reports its state, and the check is critical if no report arrives
 within the TTL."""
 
-from __future__ import annotations
-
 from registry.agent.checks.base import CheckContext, Report
 from registry.agent.clock import Wakeup
 from registry.config import check_types

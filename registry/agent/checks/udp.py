@@ -3,8 +3,6 @@
 The datagram contains the `body` of the definition.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

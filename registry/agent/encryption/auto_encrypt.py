@@ -4,8 +4,6 @@ It asks at each start, after about two thirds of the lifetime, and when a server
 certificate. The private key is made here and never leaves the data directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

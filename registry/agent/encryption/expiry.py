@@ -4,8 +4,6 @@ The warning goes to the log and into the agent's gossip tags, where the web UI a
 it. The files are read when the TLS contexts read them: a new file counts only after a reload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 The question comes as a gossip query, because only gossip reaches all client agents.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from contextlib import suppress
 from pathlib import Path

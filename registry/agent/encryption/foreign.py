@@ -4,8 +4,6 @@ Unlike our agents, these clients do not say before the handshake which CA issued
 so one context trusts all CAs. That is safe because these clients are never treated as servers.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 

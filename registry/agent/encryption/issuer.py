@@ -5,8 +5,6 @@ trusts. So whatever names they contain, they cannot pass as a server's certifica
 API.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 from datetime import timedelta

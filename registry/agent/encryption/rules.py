@@ -1,7 +1,5 @@
 """Converts the configuration to the rules for RPC connections."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 

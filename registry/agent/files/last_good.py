@@ -1,7 +1,5 @@
 """Stores the last good version of each configuration file in the data directory."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping, Sequence
@@ -122,5 +120,5 @@ def _read_texts(data_dir: Path) -> _Texts | None:
     try:
         crc, _, content = (data_dir / LAST_GOOD_FILE).read_bytes().partition(b" ")
         return msgspec.msgpack.decode(content, type=_Texts) if crc == checksum(content) else None
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

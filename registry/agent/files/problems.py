@@ -1,7 +1,5 @@
 """Finds the errors in definitions that only the plugins or other definitions can reveal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial

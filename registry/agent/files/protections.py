@@ -1,7 +1,5 @@
 """Stores the protections in effect in the data directory (`registry.config.protections`)."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 
@@ -41,5 +39,5 @@ def _read(directory: Path) -> Protections:
     """A missing or damaged file counts as no protections. The start then writes it again."""
     try:
         return msgspec.json.decode((directory / PROTECTIONS_FILE).read_bytes(), type=Protections)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Protections()

@@ -1,7 +1,5 @@
 """Describes faulty files, plugins and watches for the leader, and so for `status` and the UI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, zip_longest
 

@@ -1,7 +1,5 @@
 """Selects the version of each configuration file to apply: the current one, or the last good."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -4,8 +4,6 @@ The first line is the id. The other lines have the address and name of the serve
 agent recognizes servers that were rebuilt (`registry.membership.serf.clusters`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

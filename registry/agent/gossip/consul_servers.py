@@ -5,8 +5,6 @@ to Raft. So servers of both programs in one pool would damage both clusters. One
 `retry_join` is enough for that, so the rule holds without the feature `from_consul`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from registry.membership.agent_tags import is_consul_server

@@ -6,8 +6,6 @@ with the catalog's at intervals, and writes only a missing one or a large move a
 wait, and the longer the larger the cluster is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Asks a discovery provider for the addresses to join."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

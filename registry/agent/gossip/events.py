@@ -8,8 +8,6 @@ MessagePack. The pool also delivers an event to its sender. That agent therefore
 once, and in the same order as the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid
@@ -17,6 +15,7 @@ from base64 import b64encode
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import override
 
 import msgspec
 
@@ -180,6 +179,7 @@ class GossipEvents(LocalEvents):
         self._send = send
         self._awaited: dict[str, asyncio.Event] = {}  # events sent from here, by id
 
+    @override
     async def fire(self, event: AgentEvent) -> AgentEvent:
         """Broadcast the event, wait until this agent has received it, and return it with its id.
 

@@ -15,15 +15,12 @@ A blank server with `-bootstrap` has little time to find an existing cluster, so
 addresses at once (`try_all_addresses`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -44,7 +41,6 @@ from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
 
 #: How long a blank server with `-bootstrap` tries its join addresses, in all.
 LOOK_S_MAX = 3.0
@@ -191,7 +187,7 @@ async def try_all_addresses(membership: Membership, plan: JoinPlan, default_port
                 group.create_task(join_entry(given))
 
 
-async def _until_success(attempt: Callable[[], Awaitable[T]]) -> T:
+async def _until_success[T](attempt: Callable[[], Awaitable[T]]) -> T:
     while True:
         with suppress(RegistryError, OSError):
             return await attempt()

@@ -1,7 +1,5 @@
 """Decides from the members of the LAN pool whether this agent has to search for servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

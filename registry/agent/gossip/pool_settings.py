@@ -1,7 +1,5 @@
 """Settings of the gossip pools, from the agent's configuration (gossip.md, sections 12 and 14)."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ or to a client's list of servers, passes user events on, and answers requests of
 members. Source: gossip.md, section 12.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The gossip pools of an agent, as its server uses them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.agent.gossip.events import PREFIX

@@ -22,15 +22,13 @@ is written with the agent token instead, so that a dead instance leaves discover
 token was deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from msgspec.structs import asdict, replace
 
@@ -75,7 +73,6 @@ from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
 
 CatalogWrite = Callable[[], Awaitable[None]]
 
@@ -688,7 +685,7 @@ class AntiEntropy:
             self._denied.pop(("check", check.check_id), None)
             logger.debug("Synced check: check=%s", check.check_id)
 
-    async def _read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+    async def _read[T](self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         return await self._backend.read(query, options, self._local.tokens.agent)
 
     async def _write(self, command: Command, token: str | None = None) -> None:
@@ -702,7 +699,7 @@ class AntiEntropy:
             async with asyncio.timeout(None) as write:
                 self._in_flight.add(write)
                 result = await self._backend.write(command, token)
-        except (OutcomeUnknown, asyncio.CancelledError):
+        except OutcomeUnknown, asyncio.CancelledError:
             self._rechecks = RECHECKS
             raise
         except TimeoutError as error:

@@ -8,8 +8,6 @@ them one by one, because a group never has two changes of the same service or ch
 cannot change between the permission check and the installation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -7,8 +7,6 @@ The file `check-states` has one line of JSON for each change; the last line of a
 are not synced: the system's cache outlives the process, and after a reboot no state is trusted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

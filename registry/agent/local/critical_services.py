@@ -1,7 +1,5 @@
 """Removes services whose check has been critical for longer than the check allows."""
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import Protocol

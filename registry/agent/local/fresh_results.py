@@ -4,8 +4,6 @@ A passing status does not prove a recent success: it may have been restored afte
 the definition, or held by a failure threshold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from registry.agent.local.state import LocalState

@@ -1,7 +1,5 @@
 """A lock whose holder can do the work of the waiting tasks too, as in a group commit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable

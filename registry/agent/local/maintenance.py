@@ -1,7 +1,5 @@
 """Maintenance mode: a check that is always critical takes a service or the node out of service."""
 
-from __future__ import annotations
-
 from registry.values.catalog import NODE_MAINTENANCE_ID, SERVICE_MAINTENANCE_PREFIX
 from registry.values.definitions import CheckDefinition
 

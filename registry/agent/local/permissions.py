@@ -5,8 +5,6 @@ it has no service. Ids are shared by all clients, so a registration also needs t
 each record that it would replace.
 """
 
-from __future__ import annotations
-
 from registry.acl.permissions import ALL_PERMISSIONS, Permission, Permissions
 from registry.agent.local.maintenance import maintenance_id
 from registry.agent.local.preparing import service_checks

@@ -7,8 +7,6 @@ Only the agent's user can read the files, because definitions contain tokens and
 One thread does all disk work, in the order of the calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,7 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -30,8 +27,6 @@ from registry.values.definitions import CheckDefinition, ServiceDefinition
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T", bound=msgspec.Struct)
-R = TypeVar("R")
 
 _DISK_FULL = 28, 122  # ENOSPC, EDQUOT
 
@@ -159,14 +154,14 @@ class Persistence:
             self._thread.submit(self._file.close)
         self._thread.shutdown(wait=False)
 
-    async def _in_thread(self, work: Callable[[], R]) -> R:
+    async def _in_thread[R](self, work: Callable[[], R]) -> R:
         # If the client disconnects, the write must still finish, or disk and memory would differ.
         return await wait_despite_cancellation(
             asyncio.get_running_loop().run_in_executor(self._thread, work)
         )
 
 
-def _decoded(file: RecordFile, kind: str, record: type[T]) -> Iterator[T]:
+def _decoded[T: msgspec.Struct](file: RecordFile, kind: str, record: type[T]) -> Iterator[T]:
     for name, raw in file.values(kind).items():
         try:
             yield msgspec.json.decode(raw, type=record)

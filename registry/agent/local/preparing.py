@@ -1,7 +1,5 @@
 """Turns definitions into records: fills in defaults, validates checks and creates runners."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from collections.abc import Callable

@@ -15,8 +15,6 @@ written together with the line before it. The empty file `NAME.crc` says that th
 and be intact. Without it, damaged lines are skipped.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

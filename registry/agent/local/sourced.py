@@ -4,12 +4,10 @@ The services are stored like registrations over HTTP, together with the name of 
 restart keeps the last list, and shows which services have lost their source.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import batched
 
 from registry.agent.local.change_queue import GROUP_MAX
 from registry.agent.local.preparing import listed_check
@@ -101,8 +99,7 @@ async def _in_groups(
 ) -> list[str]:
     """Apply `change` in groups that share a disk sync. Return an error text for each refusal."""
     errors: list[str] = []
-    remaining = iter(listings)
-    while group := list(islice(remaining, GROUP_MAX)):
+    for group in batched(listings, GROUP_MAX, strict=False):
         results = await asyncio.gather(*map(change, group), return_exceptions=True)
         for listing, result in zip(group, results, strict=True):
             if isinstance(result, Rejected | DefinitionRefused):

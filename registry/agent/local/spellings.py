@@ -1,7 +1,5 @@
 """Matches ids of services and checks regardless of letter case, as the catalog does."""
 
-from __future__ import annotations
-
 from registry.values.catalog import fold
 
 

@@ -1,7 +1,5 @@
 """`LocalState`: the services and checks of this node, for the rest of the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -386,7 +384,7 @@ class LocalState:
             old = self._checks_by_service.get(service.id, {}) if replace_checks else {}
             stale = [each for each in old if each not in ids and not is_maintenance_id(each)]
             stored = StoredService(service=service)
-            checks = list(map(self._prepare, given, runners))
+            checks = list(map(self._prepare, given, runners, strict=False))
             return LocalChange(
                 service=stored,
                 checks=checks,

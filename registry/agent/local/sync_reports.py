@@ -4,8 +4,6 @@ It also follows the drains and weights of this node's instances, for `/v1/agent/
 `registry.server.cluster.agent_syncs` is the leader's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

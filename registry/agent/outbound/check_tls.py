@@ -4,8 +4,6 @@ A check that cannot connect takes a working service out of discovery. So checks 
 servers that Consul accepts, which our other connections do not.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Opens the connections of health checks and watch handlers: names, addresses and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -12,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import chain, zip_longest
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -29,8 +26,6 @@ from registry.runtime.tasks import is_set_within, shielded
 LOOKUPS_MAX = 32
 #: The next address of a name is tried after this time without an answer (RFC 8305, section 5).
 NEXT_ADDRESS_S = 0.25
-
-P = TypeVar("P", bound=asyncio.Protocol)
 
 
 class ClientTls(msgspec.Struct, frozen=True):
@@ -98,7 +93,7 @@ class Dialer:
         """Shut down the threads for DNS lookups, without waiting for them."""
         self._threads.shutdown(wait=False)
 
-    async def connect(
+    async def connect[P: asyncio.Protocol](
         self,
         protocol: Callable[[], P],
         host: str,

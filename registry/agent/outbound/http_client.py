@@ -5,8 +5,6 @@ healthy. Proxies in the environment are ignored, and so is `Set-Cookie`. Only th
 stays in memory. httptools parses the body: general clients need several times the CPU time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket
@@ -16,6 +14,7 @@ from base64 import b64encode
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
+from typing import override
 from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 import httptools
@@ -341,9 +340,11 @@ class _Exchange(asyncio.Protocol):
             if not self._has_news.is_set():
                 self._transport.resume_reading()
 
+    @override
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self._transport = transport
 
+    @override
     def data_received(self, data: bytes) -> None:
         if self._is_complete or self._error is not None:
             return
@@ -370,6 +371,7 @@ class _Exchange(asyncio.Protocol):
         if self._trailer_bytes > TRAILER_BYTES_MAX:
             raise ValueError(f"server response headers exceeded {TRAILER_BYTES_MAX} bytes")
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         if self._error is None and not self._is_complete:
             self._is_complete = bool(self.code) and not self.head.framing() and error is None

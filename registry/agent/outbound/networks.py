@@ -1,7 +1,5 @@
 """The addresses to which an agent may connect on behalf of others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 

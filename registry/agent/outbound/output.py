@@ -1,6 +1,6 @@
 """Keeps the end of an output in bounded memory."""
 
-from __future__ import annotations
+from typing import override
 
 
 class OutputTail:
@@ -41,6 +41,7 @@ class SearchedTail(OutputTail):
         self._overlap = b""
         self.is_found = not wanted
 
+    @override
     def write(self, data: bytes) -> None:
         super().write(data)
         if not self.is_found:

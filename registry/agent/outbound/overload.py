@@ -4,8 +4,6 @@
 errors that mean that this machine has run out of something.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -3,8 +3,6 @@
 Standard output and standard error share one pipe, which the event loop reads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

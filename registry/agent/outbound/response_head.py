@@ -1,7 +1,5 @@
 """Reads the status line and the headers of an HTTP response as leniently as Consul does."""
 
-from __future__ import annotations
-
 import re
 
 #: Go's limit. Only the current line and the headers in `_NEEDED` stay in memory.

@@ -1,7 +1,5 @@
 """Runs check scripts and watch handlers, as children of `registry.programs.script_spawner`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os
@@ -12,7 +10,7 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import cast
+from typing import cast, override
 
 from registry.agent.outbound.overload import own_time, raise_if_exhausted, restart_timeout
 from registry.agent.outbound.processes import DRAIN_SECONDS, REAP_SECONDS, CannotStart, Sink
@@ -183,9 +181,11 @@ class _SpawnerConnection(asyncio.Protocol):
     def close(self) -> None:
         self._transport.abort()
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._received += data
         for kind, number, value in script_spawner.take_messages(self._received):
@@ -204,6 +204,7 @@ class _SpawnerConnection(asyncio.Protocol):
             else:
                 self._forget(number)
 
+    @override
     def connection_lost(self, error: Exception | None) -> None:
         for number, run in list(self._runs.items()):
             run.end(Overloaded(_SPAWNER_ENDED))

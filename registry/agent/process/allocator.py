@@ -7,8 +7,6 @@ other, but most allocations come from Python, which runs one thread at a time an
 See mallopt(3).
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

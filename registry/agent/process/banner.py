@@ -1,7 +1,5 @@
 """The text that an agent prints on standard output when it starts (compatibility.md, section 3)."""
 
-from __future__ import annotations
-
 from registry import __version__
 from registry.config.encryption import dials_only_tls, encrypts_gossip, requires_certificates
 from registry.config.values import AgentConfig

@@ -10,8 +10,6 @@ rare, and it stops all threads while it scans. So it should scan each object few
   has really grown, or until a long time has passed.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -3,8 +3,6 @@
 No Python code can run then, so `faulthandler` writes to one file descriptor that is already open.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 from functools import cache

@@ -6,8 +6,6 @@ It also skips the interpreter's clean-up, which takes a tenth of a second or mor
 if a thread of a native library is still running.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys

@@ -8,8 +8,6 @@ descriptors, because the plugin may have opened them for the child.
 The child finds its descriptors in `/proc`, so this works only on Linux.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ directory disappears. Write permissions are checked only by a start and a trial 
 `registry validate` may run as another user than the agent, and outside its systemd unit.
 """
 
-from __future__ import annotations
-
 import errno
 import grp
 import os
@@ -187,7 +185,7 @@ def _path_error(path: str) -> str | None:
     """Return why this file or directory can never be created, or None."""
     try:
         os.stat(path)
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return None
     except (OSError, ValueError) as error:
         return getattr(error, "strerror", None) or str(error)

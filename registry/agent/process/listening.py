@@ -5,8 +5,6 @@ connections on the open sockets and queues them. So during a restart, clients wa
 instead of getting "connection refused". This module imports little for the same reason.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os
@@ -113,7 +111,7 @@ def early_sockets(config: AgentConfig) -> Iterator[OpenSockets]:
             for listener in configured_listeners(config):
                 sockets[listener] = open_socket(listener, config.unix_sockets)
                 sockets[listener].listen(BACKLOG)
-        except (ConfigError, OSError):
+        except ConfigError, OSError:
             _close(sockets)
         yield sockets
     finally:

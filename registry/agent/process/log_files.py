@@ -4,8 +4,6 @@ The file itself is the only state: its size and age are read from it, and its pa
 each write. So restarts change nothing, and other programs may move, truncate or delete it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -8,8 +8,6 @@ format splits them into fields. `configure` sets up logging for the process, `Lo
 `/v1/agent/monitor`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -22,7 +20,7 @@ from collections.abc import AsyncIterator, Iterator
 from datetime import datetime
 from logging.handlers import SysLogHandler
 from pathlib import Path
-from typing import TextIO
+from typing import TextIO, override
 
 from registry.agent.process import crash_report
 from registry.agent.process.log_files import LogFile, is_device
@@ -89,6 +87,7 @@ def _format_time(record: logging.LogRecord, precision: str) -> str:
 class TextFormatter(logging.Formatter):
     """One line per record; a traceback follows on its own lines."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVEL_NAMES.get(record.levelname, record.levelname)
         stamp = _format_time(record, "milliseconds")
@@ -112,6 +111,7 @@ def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
 class JsonFormatter(logging.Formatter):
     """One JSON object per line: four fixed keys, then the fields of the message."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         message, fields = split_fields(shortened(_message(record), MESSAGE))
         line = {
@@ -157,9 +157,11 @@ def write_line(stream: TextIO, text: str) -> None:
 class OutputHandler(logging.StreamHandler[TextIO]):
     """Writes to standard output. Drops the lines that cannot be written, like `write_line`."""
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         return with_priority(super().format(record), record.levelno, self.stream)
 
+    @override
     def handleError(self, record: logging.LogRecord) -> None:
         if not isinstance(sys.exception(), OSError):
             super().handleError(record)
@@ -182,6 +184,7 @@ class RotatingFile(logging.Handler):
         self._lost = 0
         super().__init__()
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         try:
             text = self.format(record) + "\n"
@@ -206,6 +209,7 @@ class RotatingFile(logging.Handler):
             with_priority(self._line(text), logging.ERROR, start_state.stderr()),
         )
 
+    @override
     def close(self) -> None:
         self._file.close()
         super().close()
@@ -225,12 +229,14 @@ class Syslog(SysLogHandler):
         # A burst of lines may fill the queue of a healthy syslog, so wait a little for that one.
         self.socket.settimeout(0 if self._failures else _SYSLOG_WAIT_S)  # type: ignore[attr-defined]
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         before = self._failures
         super().emit(record)
         if self._failures == before:
             self._failures = 0
 
+    @override
     def handleError(self, record: logging.LogRecord) -> None:
         error = sys.exception()
         if not isinstance(error, OSError):
@@ -310,6 +316,7 @@ class LiveLog(logging.Handler):
         self._lines: deque[str] = deque()
         self._arrived = asyncio.Event()
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         """Add a record. Called in the thread that logs."""
         if len(self._lines) >= TAP_LINES_MAX:

@@ -1,7 +1,5 @@
 """The agent's process: starts the node, handles signals and sets the exit status."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -6,13 +6,11 @@ loggers that they find. `logging.disable` silences them too. All three work on o
 name of a plugin's module, as in `getLogger(__name__)`, is one of them.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import deque
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, override
 
 from registry.runtime import plugin_logs
 
@@ -24,6 +22,7 @@ _LEVEL_NAMES = {level: logging.getLevelName(level) for level in range(10, 60, 10
 
 
 class _OwnLogger(logging.Logger):
+    @override
     def callHandlers(self, record: logging.LogRecord) -> None:
         """Like the method of `Logger`, which monitoring libraries replace to upload records.
 
@@ -40,6 +39,7 @@ class _OwnLogger(logging.Logger):
             if handler and record.levelno >= handler.level:
                 handler.handle(record)
 
+    @override
     def makeRecord(
         self,
         name: str,
@@ -74,6 +74,7 @@ class _EarlyRecords(logging.Handler):
         super().__init__()
         self.records = deque[logging.LogRecord](maxlen=_EARLY_RECORDS_MAX)
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         self.records.append(record)
 

@@ -1,7 +1,5 @@
 """The file of `-pid-file`, through which scripts find the agent's process."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -9,8 +9,6 @@
 This module imports little, because it is needed first.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

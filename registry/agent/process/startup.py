@@ -3,8 +3,6 @@
 `registry validate` runs only this step (`registry.app.validation`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple

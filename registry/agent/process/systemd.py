@@ -5,8 +5,6 @@ leader: systemd kills a service that is not ready in time, and that would not br
 Source: the manual page sd_notify(3).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

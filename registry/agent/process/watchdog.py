@@ -10,8 +10,6 @@ One case remains: `write` of the default engine holds the interpreter's lock (se
 SIGTERM, and only SIGKILL ends it.
 """
 
-from __future__ import annotations
-
 import errno
 import faulthandler
 import logging

@@ -1,7 +1,5 @@
 """What the roles of server and client have in common."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The role of a client agent: it has no store, and sends its requests to servers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -9,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from textwrap import shorten
+from typing import override
 
 from msgspec.structs import replace
 
@@ -93,15 +92,18 @@ class ClientRole(AgentRole):
         if self._cluster.id and time.time() <= until:
             self.backend.set_servers((), servers)
 
+    @override
     async def start_views(self, local: LocalState, resolver: TokenResolver | None) -> None:
         await self.views.start(local, resolver)
 
+    @override
     async def run(self) -> None:
         async with task_group() as group:
             group.create_task(supervise(self._cluster.run, self._cluster.task_failed))
             group.create_task(supervise(self.backend.stay_connected))
             await supervise(self.backend.run)
 
+    @override
     def pools_started(self) -> None:
         super().pools_started()
         self.pools.enter_cluster(self._cluster.id)
@@ -115,6 +117,7 @@ class ClientRole(AgentRole):
         with suppress(RegistryError):  # the tags are full; the log still names the tasks
             self.pools.announce(FAILING_TAG, text)
 
+    @override
     async def remember_servers(self, grace_s: float) -> None:
         """Store the servers' addresses for a restart within `grace_s`.
 
@@ -177,11 +180,13 @@ class ClientRole(AgentRole):
                 "any client can change its services, fire events and stop it; set acl.enabled"
             )
 
+    @override
     def configure(self, config: AgentConfig) -> None:
         super().configure(config)
         limits = config.limits
         self.backend.limit.configure(limits.rpc_rate, limits.rpc_max_burst)
 
+    @override
     async def keep_certificate(self, agent: AgentFacade, on_renewed: Callable[[], None]) -> None:
         from registry.agent.encryption.auto_encrypt import AutoEncryptClient  # loads cryptography
 

@@ -1,10 +1,8 @@
 """A server as the backend of its own front ends, to which the rate limits apply."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.agent.rate_limit import EXCEEDED, RateLimit, RequestLimits
 from registry.agent.telemetry.metrics import Metrics
@@ -13,8 +11,6 @@ from registry.config.values import AgentConfig
 from registry.errors import Overloaded
 from registry.server.server import Server
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
-
-T = TypeVar("T")
 
 
 class LimitedServer:
@@ -32,17 +28,17 @@ class LimitedServer:
         self._metrics = metrics
         self._count = metrics.counter("client.rpc").add
 
-    def write(self, command: Command[T], token: str) -> Coroutine[Any, Any, T | Refused]:
+    def write[T](self, command: Command[T], token: str) -> Coroutine[Any, Any, T | Refused]:
         self._apply_rate_limit(command, "")
         return self._server.write(command, token)
 
-    def read(
+    def read[T](
         self, query: Query[T], options: ReadOptions, token: str
     ) -> Coroutine[Any, Any, ReadResult[T]]:
         self._apply_rate_limit(query, options.mode)
         return self._server.read(query, options, token)
 
-    def ask(self, call: Call[T], token: str) -> Coroutine[Any, Any, T]:
+    def ask[T](self, call: Call[T], token: str) -> Coroutine[Any, Any, T]:
         self._apply_rate_limit(call, "")
         return self._server.ask(call, token)
 

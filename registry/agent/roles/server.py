@@ -1,7 +1,5 @@
 """The role of a server: its store, its consensus, and how it leaves."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -9,6 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import override
 
 from msgspec.structs import replace
 
@@ -210,18 +209,23 @@ class ServerRole(AgentRole):
         metrics.slow_collectors.append(SlowCollector(self._self_checks.set_gauges))
         self._plugins = plugins
 
+    @override
     async def start_views(self, local: LocalState, resolver: TokenResolver | None) -> None:
         await self.views.start()
 
+    @override
     async def run(self) -> None:
         await self.server.run()
 
+    @override
     def diagnose(self, cause: Exception) -> Exception:
         return diagnose(cause, self._store)
 
+    @override
     async def store_error(self, cause: Exception) -> Exception | None:
         return await store_error(cause, self.server.machine)
 
+    @override
     def pools_started(self) -> None:
         super().pools_started()
 
@@ -236,17 +240,21 @@ class ServerRole(AgentRole):
         for member in self.pools.members():
             self.server.member_changed(member)
 
+    @override
     async def wait_until_admitted(self) -> None:
         await self.server.left_out.may_run.wait()
 
+    @override
     async def look_for_cluster(self, plan: JoinPlan) -> None:
         if self._config.bootstrap and self.server.driver.is_blank:
             await try_all_addresses(self.pools, plan, self.pools.lan.settings.bind[1])
             self._has_tried_joins.set()
 
+    @override
     def use_plugins(self, plugins: Plugins) -> None:
         self.server.use_plugins(_server_plugins(self._config, plugins))
 
+    @override
     def configure(self, config: AgentConfig) -> None:
         super().configure(config)
         self._limits.configure(config.limits.request_limits)
@@ -259,6 +267,7 @@ class ServerRole(AgentRole):
         if (authorizer := self.server.authorizer) is not None:
             authorizer.secrets.configure(secret_settings(config, self._plugins))
 
+    @override
     async def stop(self, *, leave: bool) -> None:
         """Transfer leadership, then close client connections so that clients use other servers.
 
@@ -284,9 +293,11 @@ class ServerRole(AgentRole):
         if not leave:
             await self._drain_clients("stopping")
 
+    @override
     async def take_over_log(self, force: bool) -> None:
         await self.server.driver.take_over(force=force)
 
+    @override
     def own_log_status(self) -> LogStatus:
         driver = self.server.driver
         if driver.is_blank:
@@ -295,6 +306,7 @@ class ServerRole(AgentRole):
                     return LogStatus(engine.name, available=False, problem=problem, waiting=True)
         return log_status(driver)
 
+    @override
     async def finish_leave(self) -> None:
         await self.server.removed()
         await self._drain_clients("leaving")
@@ -305,6 +317,7 @@ class ServerRole(AgentRole):
         self.server.network.rpc.announce_end(reason)
         await self.server.network.rpc.drain()
 
+    @override
     def close(self) -> None:
         self._store.close()
 

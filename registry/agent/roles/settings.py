@@ -1,7 +1,5 @@
 """The settings of a server, from the agent's configuration and plugins."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from registry.agent.autopilot import configured_autopilot

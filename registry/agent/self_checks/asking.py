@@ -1,7 +1,5 @@
 """Fetches the findings of the self-checks for a request, on any agent."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 
@@ -23,7 +21,7 @@ async def read_findings(caller: Caller) -> list[Finding]:
             permissions = await replace(caller, accepts_stale=True).permissions()
     try:
         found = await _ask_a_server(caller)
-    except (NoPath, PermissionDenied):
+    except NoPath, PermissionDenied:
         raise
     except RegistryError as error:
         # An expired certificate may be why no server answers. Gossip still works then, and has the

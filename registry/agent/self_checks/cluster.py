@@ -1,7 +1,5 @@
 """The self-checks `cluster` and `leaders`: servers of one datacenter that are not one cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, MutableMapping
 from itertools import compress

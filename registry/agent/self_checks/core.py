@@ -1,7 +1,5 @@
 """The self-checks of the core."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

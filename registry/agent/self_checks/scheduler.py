@@ -1,7 +1,5 @@
 """Runs the checks of one server, and collects the findings of all servers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -9,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -38,7 +36,6 @@ from registry.values.findings import SERVERS, SEVERITIES, Finding
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
 
 #: Time limits for one check, and for another server to answer with all of its findings.
 CHECK_S, ANSWER_S = 2.0, 3.0
@@ -112,7 +109,7 @@ class SelfChecks:
         for (check, severity), count in counts.items():
             metrics.gauge("findings", count, check=check, severity=severity)
 
-    async def _ask_all(
+    async def _ask_all[T](
         self, call: Call[T], here: Callable[[Any], Awaitable[T]]
     ) -> list[tuple[str, T | RegistryError]]:
         """Send `call` to all servers, always including this one. Returns (name, answer) pairs."""

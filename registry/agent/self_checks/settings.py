@@ -1,7 +1,5 @@
 """Compares settings, keys and plugins between servers. They must agree, as any server may lead."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping

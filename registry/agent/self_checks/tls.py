@@ -5,8 +5,6 @@ handshake with itself, in memory. That is enough because the check `settings` ve
 servers have the same authorities and rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Agents name their tokens in their regular sync reports, so the check needs no ca
 leader looks the tokens up when the check runs, so a restore or a repair shows at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 

@@ -7,8 +7,6 @@ That takes too long for `status`, whose check `restart` judges with the running 
 The question travels as a call of the built-in plugin, because that is how 0.11 asks and answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -82,7 +80,7 @@ async def ask_for_trial(caller: Caller, node: str) -> Trial:
     """Return the trial of the server `node`. Raises `PermissionDenied`, `NoPath`."""
     try:
         return decode(await caller.ask(trial_call(node)), Trial)
-    except (NoPath, PermissionDenied):
+    except NoPath, PermissionDenied:
         raise
     except RegistryError as error:
         return _undecided(node, str(error))

@@ -1,7 +1,5 @@
 """Measures the host and this process. The functions may block, so call them in a thread."""
 
-from __future__ import annotations
-
 import os
 import resource
 import time

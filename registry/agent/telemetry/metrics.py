@@ -5,8 +5,6 @@ Intervals are kept for a minute (compatibility.md, section 7). Names are given w
 Keep a `Meter` for frequent values: after the lookup each value costs only a few additions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

@@ -1,10 +1,7 @@
 """Renders the agent's metrics in the text format of Prometheus, version 0.0.4."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
-from typing import TypeVar
 
 from registry.agent.telemetry.metrics import Aggregate, Hides, Metrics, Series
 from registry.agent.telemetry.specs import STANDARD
@@ -14,7 +11,6 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 QUANTILES = ("0.5", "0.9", "0.99")
 
-T = TypeVar("T")
 
 #: Names and values of the labels of one series, in order.
 MetricLabels = tuple[tuple[str, str], ...]
@@ -74,7 +70,7 @@ def _summary(name: str, labels: MetricLabels, row: Aggregate) -> list[str]:
     return lines
 
 
-def _by_name(table: dict[Series, T]) -> list[tuple[str, list[tuple[MetricLabels, T]]]]:
+def _by_name[T](table: dict[Series, T]) -> list[tuple[str, list[tuple[MetricLabels, T]]]]:
     names: dict[str, list[tuple[MetricLabels, T]]] = {}
     for (name, labels), value in sorted(table.items(), key=lambda item: item[0]):
         names.setdefault(_FORBIDDEN.sub("_", name), []).append((tuple(sorted(labels)), value))

@@ -1,7 +1,5 @@
 """The tasks of the agent's metrics: the slow collectors, and the sinks of the configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

@@ -4,8 +4,6 @@ Dashboards use these names. Memory blocks are counted as objects, and tasks and 
 goroutines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import mmap

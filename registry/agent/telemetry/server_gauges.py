@@ -1,7 +1,5 @@
 """The gauges of a server: leadership, the log, the health of the cluster and its size."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -115,7 +113,7 @@ class ServerGauges:
             try:
                 async with asyncio.timeout(WAIT_S):
                     reported = leader, await server.peers.ask_at(address, HealthCall())
-            except (RegistryError, TimeoutError):
+            except RegistryError, TimeoutError:
                 reported = None
         self._reported = reported
 

@@ -1,7 +1,5 @@
 """Runs a slow measurement when metrics are read, and never while nothing reads them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -4,8 +4,6 @@ The agent declares its series from these tables, and the manual's reference show
 describes its own in `METRICS` of its module `metrics`. A test compares both with a running cluster.
 """
 
-from __future__ import annotations
-
 from registry.state.machine import SCHEMA
 from registry.values.reporting.metric_specs import MetricSpec, counter, gauge, summary, timer
 

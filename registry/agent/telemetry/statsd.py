@@ -4,8 +4,6 @@ Nothing is queued. While a receiver is absent or slow, its metrics are lost, and
 again after a pause. Each connection resolves the name anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -5,12 +5,11 @@ receiver. A counter is the sum since the last flush. A timer is one line for eac
 were more values than an interval keeps, the lines have a sample rate.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
+from typing import override
 
 from registry.agent.telemetry.metrics import Aggregate, Interval, Metrics, Series
 
@@ -74,9 +73,11 @@ class DogStatsdLines(StatsdLines):
         super().__init__(metrics)
         self._tags = tags
 
+    @override
     def _gauge(self, series: Series, value: float) -> Iterator[str]:
         return self._lines(series, [f"{value:f}|g"])
 
+    @override
     def _lines(self, series: Series, values: Iterable[str]) -> Iterator[str]:
         tags = [*self._tags, *(f"{key}:{text}" if text else key for key, text in series[1])]
         end = "|#" + ",".join(_NOT_IN_TAG.sub("_", tag) for tag in tags) if tags else ""

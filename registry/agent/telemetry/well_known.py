@@ -3,8 +3,6 @@
 Without them `absent()` would fire, and `increase()` would miss the first election or failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from registry.agent.telemetry import specs

@@ -1,11 +1,9 @@
 """The base class for the views of servers and client agents: their table and their first read."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, override
 
 from registry.agent.protocols import Backend
 from registry.agent.views.table import ViewKey, ViewTable
@@ -18,8 +16,6 @@ from registry.state.machine import decode_query, encode_query
 from registry.values.reporting.recorder import Recorder
 from registry.values.sizes import limits
 from registry.values.sizes.bounded_dict import BoundedDict
-
-T = TypeVar("T")
 
 logger = logging.getLogger("registry.agent")
 
@@ -51,10 +47,7 @@ class CachedView(View[Any]):
         self.waiters: dict[asyncio.Future[None], None] = {}
 
 
-V = TypeVar("V", bound=CachedView)
-
-
-class ViewCache(Views, Generic[V]):
+class ViewCache[V: CachedView](Views):
     """Views in a table. A subclass loads them, and keeps them current."""
 
     def __init__(self, backend: Backend, bytes_max: int, recorder: Recorder) -> None:
@@ -68,9 +61,11 @@ class ViewCache(Views, Generic[V]):
         #: Keys whose result could not be cached, each with the time of the next attempt.
         self._refused = BoundedDict[ViewKey, float](_REFUSED_BYTES_MAX)
 
+    @override
     def covers(self, query: Query) -> bool:
         return self._is_enabled and query.cache_policy is not None
 
+    @override
     def is_cacheable(self, query: Query, token: str) -> bool:
         if not self.covers(query):
             return False
@@ -78,17 +73,21 @@ class ViewCache(Views, Generic[V]):
         is_small = len(key[0]) <= limits.BLOCKING_READ.maximum and len(token) <= _TOKEN_LENGTH_MAX
         return is_small and self._refused.get(key, 0) <= time.monotonic()
 
+    @override
     def has_room(self) -> bool:
         return self._opening < _OPENING_MAX and not self.table.is_half_full
 
+    @override
     def peek(self, query: Query, token: str) -> V | None:
         return self.table.get((encode_query(query), token))
 
+    @override
     def find(self, query: Query, token: str) -> V | None:
         view = self.peek(query, token)
         return view if view is not None and view.use(view.result) else None
 
-    async def open(self, query: Query[T], token: str) -> View[T]:
+    @override
+    async def open[T](self, query: Query[T], token: str) -> View[T]:
         if (view := self.find(query, token)) is not None:
             return view
         if not self.is_cacheable(query, token):
@@ -104,7 +103,7 @@ class ViewCache(Views, Generic[V]):
         recorder.gauge("views.count", len(self.table))
         recorder.gauge("views.bytes", self.table.bytes)
 
-    async def _load_once(self, query: Query[T], key: ViewKey) -> View[T]:
+    async def _load_once[T](self, query: Query[T], key: ViewKey) -> View[T]:
         """Read the query and return its view. Concurrent callers share the read."""
         raise NotImplementedError
 

@@ -1,7 +1,5 @@
 """Builds the next result of a view from the pieces that a server sends. It has no network."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ The agent has several caches: views, HTTP responses, DNS replies and `ResultCach
 `may_answer`, so that they apply the same rules to a result's age, consistency and permissions.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

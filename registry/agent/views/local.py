@@ -5,14 +5,12 @@ reads the query again. So a view is never behind the state, and one that is not 
 While agents are still filling the catalog again after a restore, views keep their last result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, override
 
 from msgspec.structs import replace
 
@@ -32,8 +30,6 @@ from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.topics import Topic, TopicIndex
 from registry.values.reporting.recorder import Recorder
 
-T = TypeVar("T")
-
 _STALE: Final = ReadOptions(mode="stale")
 
 #: How long the first read after a restart waits for a leader, before it uses the state on disk.
@@ -52,10 +48,12 @@ class LocalView(CachedView):
         self.read_with: object | None = None
         self.outdated_at_s = time.monotonic()
 
+    @override
     def _unconfirmed_s(self) -> float:
         contact_ms = self._views.server.reads.leader_contact("stale")[1]
         return (contact_ms >= NEVER_MS and self._views.restart_age_s()) or contact_ms / 1000
 
+    @override
     def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
         server = self._views.server
         if result is not self.result or self.permissions is None:
@@ -70,6 +68,7 @@ class LocalView(CachedView):
             self.permissions = None
             self.outdated_at_s = time.monotonic()
 
+    @override
     async def changed(self, min_index: int) -> None:
         latest = await self._views.read(self.query, self.token, min_index)
         if latest.index < min_index:
@@ -113,9 +112,11 @@ class LocalViews(ViewCache[LocalView]):
         """
         return None if self._restart_age is None else self._restart_age.age_s()
 
+    @override
     def has_stored(self, query: Query, token: str) -> bool:
         return self.restart_age_s() is not None
 
+    @override
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
         if (age_s := self.restart_age_s()) is None:
             return None
@@ -123,10 +124,12 @@ class LocalViews(ViewCache[LocalView]):
         grant = found.grant if isinstance(found, ResolvedToken) else None
         return None if grant is None else (grant, time.monotonic() - age_s)
 
+    @override
     def _max_stale_ms(self) -> int | None:
         return NEVER_MS if self._has_waited_in_vain and self.restart_age_s() else None
 
-    async def read(self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
+    @override
+    async def read[T](self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
         if not self._has_waited_in_vain and self.restart_age_s():
             with suppress(NoLeader, TimeoutError):
                 async with asyncio.timeout(LEADER_WAIT_S):
@@ -139,17 +142,19 @@ class LocalViews(ViewCache[LocalView]):
             return await super().read(query, token)
         return replace(result, last_contact_ms=int(age_s * 1000))
 
+    @override
     def note_own_change(self, service: str) -> None:
         # Only a follower must track the change. The leader has already applied it.
         if not self.server.reads.may_answer(ReadOptions()):
             super().note_own_change(service)
 
-    async def _load_once(self, query: Query[T], key: ViewKey) -> View[T]:
+    @override
+    async def _load_once[T](self, query: Query[T], key: ViewKey) -> View[T]:
         # Wait for the next read instead of joining a running one, which may miss the caller's own
         # write.
         return await self._loads.queued(key, partial(self._load, query, key))
 
-    async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
+    async def _load[T](self, query: Query[T], key: ViewKey) -> View[T]:
         token = key[1]
         machine = self.server.machine
         if (view := self.find(query, token)) is not None:
@@ -201,9 +206,11 @@ class LocalViews(ViewCache[LocalView]):
             return permissions.fingerprint() == before.fingerprint()
         return permissions is before
 
+    @override
     def _own_tokens(self) -> list[str]:
         return self._implicit_tokens()
 
+    @override
     def _dropped(self, view: LocalView) -> None:
         super()._dropped(view)
         view.outdate()

@@ -4,8 +4,6 @@ A view keeps its last result. The results are also saved to a file. If no server
 read after a restart, the view starts from its saved result, and is updated once a server is back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -13,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, override
 
 from msgspec.structs import replace
 
@@ -37,8 +35,6 @@ from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query
 from registry.state.machine import encode_query
 from registry.values.reporting.recorder import Recorder
-
-T = TypeVar("T")
 
 #: If the views file has a result for a query, the first read waits this long for a connection, and
 #: as long again for an answer, before it falls back on that result.
@@ -95,6 +91,7 @@ class OutageViews(RemoteViews):
             local.take_adjustments(self._stored.adjustments)
         local.adjustment_changes.subscribe(self._adjustments_changed)
 
+    @override
     async def run(self) -> None:
         async with task_group() as group:
             group.create_task(supervise(self._saver.run, lambda _: self._saver.request(URGENT)))
@@ -103,15 +100,18 @@ class OutageViews(RemoteViews):
                 group.create_task(supervise(self._revalidation.run))
             await supervise(super().run, self._subscription_failed)
 
+    @override
     async def stop(self) -> None:
         await self._saver.stop()
 
     # Events of the subscription
 
+    @override
     def _has_new_cluster(self) -> bool:
         before, self._followed_cluster = self._followed_cluster, self.cluster_id()
         return before not in ("", self._followed_cluster)
 
+    @override
     def _take(self, answer: Updates) -> None:
         if answer.has_leader and not self._is_live:
             self._has_waited_in_vain = False
@@ -126,12 +126,14 @@ class OutageViews(RemoteViews):
                 # them.
                 self._resolver.prefetch(view.token)
 
+    @override
     def _note_failure(self, server: str, error: Exception) -> None:
         super()._note_failure(server, error)
         if self._has_had_leader:
             self._has_had_leader = False
             self._saver.request(URGENT)
 
+    @override
     def _put(self, view: RemoteView, size: int) -> None:
         if stored := self._stored_now().views:
             stored.get(token_digest(view.token), {}).pop(view.key[0], None)
@@ -139,6 +141,7 @@ class OutageViews(RemoteViews):
             self._saver.request(CHANGED)
         super()._put(view, size)
 
+    @override
     def _dropped(self, view: RemoteView) -> None:
         super()._dropped(view)
         if _is_stored(view):
@@ -146,10 +149,12 @@ class OutageViews(RemoteViews):
 
     # Stored results
 
+    @override
     def has_stored(self, query: Query, token: str) -> bool:
         return self._stored_result((encode_query(query), token)) is not None
 
-    async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
+    @override
+    async def _load[T](self, query: Query[T], key: ViewKey) -> View[T]:
         if self._stored_result(key) is None:
             return await super()._load(query, key)
         try:
@@ -202,10 +207,12 @@ class OutageViews(RemoteViews):
         self._had_adjustments = True
         self._saver.request(URGENT)
 
+    @override
     def stored_grant(self, token: str) -> tuple[Grant, float] | None:
         found = self._stored_now().grants.get(token_digest(token))
         return found if found and time.monotonic() - found[1] <= AGE_S_MAX else None
 
+    @override
     def age_in_outage_s(self, token: str) -> float | None:
         age_s = super().age_in_outage_s(token)
         # With a stored grant and no live server, assume an outage even before the token has a view.
@@ -221,6 +228,7 @@ class OutageViews(RemoteViews):
             self._stored, self._stored_cluster = StoredViews(), self.cluster_id()
         return self._stored
 
+    @override
     def _own_tokens(self) -> list[str]:
         return [""] if self._resolver is None else self._resolver.implicit_tokens()
 
@@ -286,7 +294,7 @@ class OutageViews(RemoteViews):
         try:
             for known in stored:
                 await self.open(known.query, token)
-        except (NoLeader, CatalogCold):
+        except NoLeader, CatalogCold:
             raise
         except RegistryError:  # such as a rate limit: leave the capacity to real requests
             self._forget_stored(token)

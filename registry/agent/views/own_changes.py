@@ -4,12 +4,10 @@ The agent confirms a registration when the leader has it. Followers and views ge
 So for a short time, the leader answers the stale reads that the change may concern.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,8 +18,6 @@ from registry.state.catalog.health import AllHealth, ServiceChecks, ServiceHealt
 from registry.state.catalog.queries import ServiceNodes
 from registry.values.catalog import fold
 from registry.values.reporting.publisher import Publisher
-
-T = TypeVar("T")
 
 #: The time that a change needs at most to reach followers and views, also on a busy machine.
 SPREAD_S = 2.0
@@ -70,7 +66,7 @@ class OwnChanges:
     def _last_change_of(self, *services: str) -> float:
         return max(self.recent.get(fold(name), 0) for name in (*services, ANY_SERVICE))
 
-    def read(
+    def read[T](
         self, backend: Backend, query: Query[T], options: ReadOptions, token: str
     ) -> Awaitable[ReadResult[T]]:
         """Read from a server. A stale read that does not block includes the recent changes."""
@@ -79,13 +75,13 @@ class OwnChanges:
             return self._read_leader_first(backend, query, options, token)
         return backend.read(query, options, token)
 
-    async def _read_leader_first(
+    async def _read_leader_first[T](
         self, backend: Backend, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T]:
         of_leader = await self.ask_leader(backend, query, options, token)
         return of_leader or await backend.read(query, options, token)
 
-    async def ask_leader(
+    async def ask_leader[T](
         self, backend: Backend, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T] | None:
         """Let the leader answer a stale read, so that it includes this agent's recent changes.
@@ -96,7 +92,7 @@ class OwnChanges:
         try:
             async with asyncio.timeout(LEADER_WAIT_S):
                 result = await backend.read(query, replace(options, mode="default"), token)
-        except (Unavailable, TimeoutError):
+        except Unavailable, TimeoutError:
             self.recent.clear()
             return None
         return replace(result, mode="stale")

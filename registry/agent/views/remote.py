@@ -11,8 +11,6 @@ carries only one subscription.
     views = RemoteViews(backend, 128 << 20, NullRecorder())     # run both in tasks
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
@@ -23,7 +21,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, override
 
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.cache import CachedView, ViewCache
@@ -45,8 +43,6 @@ from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.reporting.recorder import Recorder
 from registry.values.sizes.bounded_dict import BoundedDict
 from registry.values.text.durations import SECOND
-
-T = TypeVar("T")
 
 logger = logging.getLogger("registry.agent.client")
 
@@ -105,10 +101,12 @@ class RemoteView(CachedView):
         self.cluster = views.cluster_id()
         self.draft: Draft | None = None
 
+    @override
     def _unconfirmed_s(self) -> float:
         since_s = time.monotonic() - self._current_at_s
         return min(since_s, self._views.silence_s()) if self.is_confirmed else since_s
 
+    @override
     def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
         if result is not self.result or self.is_dropped or (terms := self.terms) is None:
             return False
@@ -124,6 +122,7 @@ class RemoteView(CachedView):
         expires_ms = self.terms.expires_ms if self.terms else 0
         return expires_ms / 1000 - time.time() if expires_ms else math.inf
 
+    @override
     async def changed(self, min_index: int) -> None:
         result = self.result
         was_current = not self.age_s
@@ -223,6 +222,7 @@ class RemoteViews(ViewCache[RemoteView]):
         subscription = self._subscription
         return subscription.silence_s() if subscription and self._is_live else math.inf
 
+    @override
     def age_in_outage_s(self, token: str) -> float | None:
         if not self.silence_s():
             return None
@@ -231,11 +231,13 @@ class RemoteViews(ViewCache[RemoteView]):
 
     # Opening and dropping
 
-    async def _load_once(self, query: Query[T], key: ViewKey) -> View[T]:
+    @override
+    async def _load_once[T](self, query: Query[T], key: ViewKey) -> View[T]:
         # Share a running read only if no ACL change has arrived since it began (`position`).
         return await self._loads.join((key, self.position), partial(self._load, query, key))
 
-    async def read(self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
+    @override
+    async def read[T](self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
         try:
             return await super().read(query, token, min_index)
         except TokenNotFound:
@@ -256,7 +258,7 @@ class RemoteViews(ViewCache[RemoteView]):
                 return max(result.index, found.index)
         return result.index
 
-    async def _load(self, query: Query[T], key: ViewKey) -> View[T]:
+    async def _load[T](self, query: Query[T], key: ViewKey) -> View[T]:
         token = key[1]
         began_at = self.position
         result = await self.read(query, token)
@@ -293,6 +295,7 @@ class RemoteViews(ViewCache[RemoteView]):
         self._put(view, version.size)
         return view
 
+    @override
     def _dropped(self, view: RemoteView) -> None:
         super()._dropped(view)
         view.note_current(time.monotonic() - view.age_s)
@@ -305,6 +308,7 @@ class RemoteViews(ViewCache[RemoteView]):
 
     # The subscription
 
+    @override
     async def run(self) -> None:
         self._has_failed = False
         retries = 0

@@ -3,11 +3,9 @@
 DNS, the HTTP API and the config server each have their own store and memory budget.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 from weakref import ref
 
 import msgspec
@@ -16,9 +14,6 @@ from registry.agent.views.freshness import CURRENT, Demand
 from registry.agent.views.view import View
 from registry.runtime.single_flight import SingleFlight
 from registry.state.topics import Topic, TopicIndex
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 
 class Source(Protocol):
@@ -59,7 +54,7 @@ class FromView:
         return is_true and view.use(result, self._demand)
 
 
-class Entry(msgspec.Struct, Generic[K, V], eq=False, gc=False):
+class Entry[K: Hashable, V](msgspec.Struct, eq=False, gc=False):
     key: K
     topics: tuple[Topic, ...]  # a write to any of these topics drops the entry
     value: V | None = None  # None until it is rendered
@@ -67,7 +62,7 @@ class Entry(msgspec.Struct, Generic[K, V], eq=False, gc=False):
     size_bytes: int = 0
 
 
-class Renderings(Generic[K, V]):
+class Renderings[K: Hashable, V]:
     """An LRU cache of renderings, of about `bytes_max` in total.
 
     A rendering that would take more than the fraction `share_max` of the cache is not kept.

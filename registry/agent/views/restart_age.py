@@ -8,8 +8,6 @@ token, the state must not answer. The log does not tell which of its later entri
 each of them is examined for a change of permissions.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from functools import partial
@@ -53,7 +51,7 @@ class RestartAge:
             age_s = time.time() - self._last_command_ms() / 1000
             if -CLOCK_STEP_S <= age_s <= AGE_S_MAX and not await self._may_lack_revocation():
                 self._at_s = time.monotonic() - age_s
-        except (CannotApply, Corrupt, OtherFormat):
+        except CannotApply, Corrupt, OtherFormat:
             pass  # an unreadable entry: Raft reports it when it needs the entry
 
     def _last_command_ms(self) -> int:

@@ -1,7 +1,5 @@
 """Decides when the views are written to their file. It limits the bytes per second."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

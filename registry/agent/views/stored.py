@@ -5,8 +5,6 @@ credentials off the disk, it has digests in place of tokens, and omits the outpu
 checks.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """A client agent's subscription: tells a server which views it has, and receives their updates."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import OrderedDict

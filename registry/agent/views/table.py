@@ -5,17 +5,13 @@ tokens, so that other tokens cannot push out the answers that DNS needs in an ou
 may use the reserve while it is free.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from registry.server.views.messages import VIEWS_MAX
 from registry.server.views.rows import RESULT_BYTES_MAX
-
-V = TypeVar("V")
 
 #: The encoded query, and the token.
 ViewKey = tuple[bytes, str]
@@ -29,7 +25,7 @@ _EMPTY_SHARE: Final = 8
 
 
 @dataclass(slots=True)
-class _Entry(Generic[V]):
+class _Entry[V]:
     view: V
     queue: _Queue
     used_at_s: float
@@ -58,7 +54,7 @@ class _Partition:
         return [self.others, self.reserved] if exceeds_reserve else [self.others]
 
 
-class ViewTable(Generic[V]):
+class ViewTable[V]:
     """Views by key.
 
     Any client can ask for endless names that do not exist. So empty results have a partition of

@@ -1,10 +1,8 @@
 """The interface of views. These base classes cache nothing: each `open` is a stale read."""
 
-from __future__ import annotations
-
 import math
 import time
-from typing import Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -15,11 +13,9 @@ from registry.enums import ReadMode
 from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.state.acl.grants import Grant
-from registry.state.base import Query, ReadOptions, ReadResult, T_co
+from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.pages import Pages
 from registry.values.reporting.publisher import Publisher
-
-T = TypeVar("T")
 
 #: The longest wait of one blocking read.
 WAIT_MS: Final = 300_000
@@ -37,7 +33,7 @@ class _Comparison(NamedTuple):
     is_equal: bool
 
 
-class View(Generic[T_co]):
+class View[T = Any]:
     """The result of one query for one token.
 
     `result` equals a stale read with that token. An update replaces the object, so `is` tells
@@ -51,9 +47,7 @@ class View(Generic[T_co]):
     digest = b""
     _comparison = _Comparison(began_s=0.0, view_index=-1, is_equal=False)
 
-    def __init__(
-        self, views: Views, query: Query[T_co], token: str, result: ReadResult[T_co]
-    ) -> None:
+    def __init__(self, views: Views, query: Query[T], token: str, result: ReadResult[T]) -> None:
         self.query = query
         self.token = token
         self.result = result
@@ -70,7 +64,7 @@ class View(Generic[T_co]):
         """Seconds since `result` was last known to equal the leader's result."""
         return time.monotonic() - self._current_at_s
 
-    def result_now(self, mode: ReadMode) -> ReadResult[T_co]:
+    def result_now(self, mode: ReadMode) -> ReadResult[T]:
         """Return `result` as the answer to a read in this mode, with its age in whole seconds."""
         age_s = int(self.age_s)
         return replace(self.result, known_leader=not age_s, last_contact_ms=age_s * 1000, mode=mode)
@@ -108,12 +102,12 @@ class View(Generic[T_co]):
             return False
         return self.is_overtaken or not self.age_s  # in an outage, keep answering from the view
 
-    async def with_own_changes(self) -> View[T_co]:
+    async def with_own_changes(self) -> View[T]:
         """Return a view of the leader's result if it differs from this view's, else `self`."""
         name = self, self._views.own_changes.changed_at_s(self.query)
         return await self._views.calls.join(name, self._compare_with_leader)
 
-    async def _compare_with_leader(self) -> View[T_co]:
+    async def _compare_with_leader(self) -> View[T]:
         views = self._views
         began_s = time.monotonic()
         latest = await views.own_changes.ask_leader(
@@ -181,15 +175,15 @@ class Views:
         """Return the token's grant from before the restart with its time, or None."""
         return None
 
-    def peek(self, query: Query[T], token: str) -> View[T] | None:
+    def peek[T](self, query: Query[T], token: str) -> View[T] | None:
         """Return the view if there is one, whether or not its result may be served now."""
         return None
 
-    def find(self, query: Query[T], token: str) -> View[T] | None:
+    def find[T](self, query: Query[T], token: str) -> View[T] | None:
         """Return the view if its result may be served now. This counts as a use."""
         return None
 
-    async def open(self, query: Query[T], token: str) -> View[T]:
+    async def open[T](self, query: Query[T], token: str) -> View[T]:
         """Return the query's view, loading it if necessary. Raises the errors of a read.
 
         Concurrent callers share the load. The caller may always serve the returned result once,
@@ -206,7 +200,7 @@ class Views:
     def _max_stale_ms(self) -> int | None:
         return None
 
-    async def read(self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
+    async def read[T](self, query: Query[T], token: str, min_index: int = 0) -> ReadResult[T]:
         """A stale read for a view. It blocks if `min_index` is set."""
         options = ReadOptions(
             mode="stale",

@@ -1,18 +1,14 @@
 """Lets a handler finish although its watch is edited or removed."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.runtime.tasks import shielded
 from registry.values.definitions import WatchDefinition
 
 logger = logging.getLogger("registry.agent")
-
-T = TypeVar("T")
 
 
 class HandlerCalls:
@@ -23,7 +19,7 @@ class HandlerCalls:
         #: The calls whose watch has ended, each with the `_purpose` of that watch.
         self._finishing: dict[asyncio.Task[Any], object] = {}
 
-    async def finish(self, definition: WatchDefinition, call: Coroutine[Any, Any, T]) -> T:
+    async def finish[T](self, definition: WatchDefinition, call: Coroutine[Any, Any, T]) -> T:
         """Await `call`, which must not raise. It runs on if the caller is cancelled."""
         task = self._group.create_task(call)
         try:

@@ -1,7 +1,5 @@
 """Passes the latest data of one watch to its handler, and tries again after a failure."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Decides when a watch has failed for so long that `registry status` reports it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

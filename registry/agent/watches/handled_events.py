@@ -5,8 +5,6 @@ them this agent has seen: gossip's event clock is forgotten at a leave, and is w
 a delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

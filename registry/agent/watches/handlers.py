@@ -3,8 +3,6 @@
 A call that fails raises `HandlerFailed`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

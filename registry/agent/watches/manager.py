@@ -5,8 +5,6 @@ and changes during a call are merged into the next result. During retries the wa
 that a newer state can replace the state that has failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

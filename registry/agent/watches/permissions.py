@@ -4,8 +4,6 @@ ACLs remove rows from a list without an error, so the handler alone cannot tell 
 missing data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions

@@ -4,12 +4,9 @@ Each result has an index. It comes from the catalog, from events (where it can o
 equality), or from a counter for a service of this agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from itertools import count
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -31,8 +28,6 @@ from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.values.definitions import WatchDefinition
 from registry.values.watch_types import event_index
-
-T = TypeVar("T")
 
 #: Time limit of one blocking read; without a change it is repeated, which costs one message.
 WAIT_S = 300.0
@@ -104,7 +99,7 @@ async def _blocking_reads(caller: Caller, watch: WatchDefinition) -> Results:
         await asyncio.sleep(0)  # yield to other tasks, in case the read did not
 
 
-async def _read_while_permissions_last(
+async def _read_while_permissions_last[T](
     caller: Caller, permissions: Permissions, query: Query[T], options: ReadOptions
 ) -> ReadResult[T] | None:
     """Return the result of a blocking read, or None if the token's permissions change first."""

@@ -1,7 +1,5 @@
 """What `registry watches` shows. It contains no token, watched value or output of a handler."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal

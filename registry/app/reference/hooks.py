@@ -1,7 +1,5 @@
 """The reference for plugin authors, from the source of the public modules."""
 
-from __future__ import annotations
-
 import ast
 import re
 import textwrap

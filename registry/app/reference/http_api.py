@@ -1,7 +1,5 @@
 """The reference of the HTTP API, from the OpenAPI document that an agent without plugins serves."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The reference of the metrics, from the tables of the core and of the features."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry import builtins

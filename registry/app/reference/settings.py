@@ -1,7 +1,5 @@
 """The reference of configuration keys. A key's description is the `#:` comment of its field."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Helpers for the reference pages: they write Markdown, and extract `#:` comments from source."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """The commands `acl auth-method …`, which manage the ways to log in."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

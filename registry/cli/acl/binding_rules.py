@@ -1,7 +1,5 @@
 """The commands `acl binding-rule …`, which say what permissions a login gets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from registry.cli.acl.objects import (

@@ -8,14 +8,12 @@ storing anything. If the former token still has that accessor, the accessor of t
 derived from its name and secret.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Annotated, NoReturn, TypeVar
+from typing import Annotated, NoReturn
 
 import msgspec
 
@@ -31,8 +29,6 @@ from registry.errors import RegistryError
 from registry.values.text.durations import SECOND
 from registry.values.text.goflags import switch
 from registry.values.text.uuids import strict_uuid_error
-
-T = TypeVar("T")
 
 #: The pause between attempts. The command polls, because a starting server cannot take a blocking
 #: read.
@@ -237,7 +233,7 @@ def _outdated_tokens(
     return outdated
 
 
-def with_leader(servers: Sequence[Client], wait_s: float, work: Callable[[Client], T]) -> T:
+def with_leader[T](servers: Sequence[Client], wait_s: float, work: Callable[[Client], T]) -> T:
     """Try `work` on one server after the other, until it succeeds.
 
     Raises `CommandError` if the cluster refuses, or has no leader for `wait_s`.

@@ -1,7 +1,5 @@
 """The text of `acl token read -expanded`: each policy and role of a token, with its rules."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from registry.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, render_template

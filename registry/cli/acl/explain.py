@@ -1,7 +1,5 @@
 """`registry acl explain` and `registry acl suggest`."""
 
-from __future__ import annotations
-
 from registry.api_objects.acl import ExplanationObject, RuleObject, SuggestionObject
 from registry.cli.acl.objects import TOKEN, Fields, read_text
 from registry.cli.acl.printing import labelled

@@ -1,7 +1,5 @@
 """The policies, roles and identities that give a token or a role its permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from registry.cli.acl.objects import POLICY, ROLE, AclObjectKind, Fields

@@ -1,7 +1,5 @@
 """`login` and `logout`: get an ACL token from an auth method, and destroy it again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.cli.command import (

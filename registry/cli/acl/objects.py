@@ -1,7 +1,5 @@
 """Finds, reads, writes and deletes the objects of access control over HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

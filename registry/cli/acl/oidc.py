@@ -1,7 +1,5 @@
 """The browser's part of `login -type=oidc`: a local listener receives the provider's redirect."""
 
-from __future__ import annotations
-
 import os
 import queue
 import secrets
@@ -13,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
-from typing import Any, Final
+from typing import Any, Final, override
 from urllib.parse import parse_qsl, urlsplit
 
 from registry.cli.command import CommandError, Invocation, fails_as
@@ -100,6 +98,7 @@ class _Callback(BaseHTTPRequestHandler):
     server: _Listener
     timeout = 30
 
+    @override
     def handle(self) -> None:
         with suppress(ConnectionError):
             super().handle()
@@ -124,6 +123,7 @@ class _Callback(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(text.encode())
 
+    @override
     def log_message(self, format: str, *args: object) -> None:
         """Log nothing, because the request contains the authorization code."""
 
@@ -136,7 +136,7 @@ def _listening(address: str) -> Iterator[_Listener]:
         if not url.hostname or url.port is None:
             raise ValueError(address)
         listener = _Listener(url.hostname, url.port)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise CommandError(f"{flag} must be HOST:PORT, not {quote(address)}") from None
     except OSError as error:
         raise CommandError(

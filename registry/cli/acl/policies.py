@@ -1,7 +1,5 @@
 """`acl policy` and `acl translate-rules`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

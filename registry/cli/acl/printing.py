@@ -1,7 +1,5 @@
 """Prints the objects of access control, as aligned text or as JSON."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

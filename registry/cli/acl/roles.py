@@ -1,7 +1,5 @@
 """The commands `acl role …`, which manage named sets of policies."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from registry.cli.acl.links import (

@@ -1,7 +1,5 @@
 """Reads templated policies from flags and from files."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.cli.acl.objects import Fields, read_text

@@ -1,7 +1,5 @@
 """The commands `acl templated-policy …`, which show the built-in templates."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from registry.cli.acl.objects import Fields, validate_required

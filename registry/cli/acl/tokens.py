@@ -1,7 +1,5 @@
 """`acl token`, `acl bootstrap` and `acl set-agent-token`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from registry.cli.acl.expanded import expanded_lines

@@ -1,7 +1,5 @@
 """The commands `registry appconfig render` and `registry appconfig exec`."""
 
-from __future__ import annotations
-
 import math
 import signal
 import sys

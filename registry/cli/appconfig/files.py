@@ -1,7 +1,5 @@
 """Replaces the files of a program, and lets a check command test the new files first."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

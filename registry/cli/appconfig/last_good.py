@@ -1,7 +1,5 @@
 """Saves the last good configuration in a private file, for a start during an outage."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

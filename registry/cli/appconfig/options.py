@@ -1,7 +1,5 @@
 """The flags of `appconfig exec` and `render`, and the objects that they describe."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

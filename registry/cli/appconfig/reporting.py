@@ -1,7 +1,5 @@
 """Registers an instance, and reports to the agent which configuration release it runs."""
 
-from __future__ import annotations
-
 import random
 import threading
 import uuid

@@ -9,8 +9,6 @@ this process is killed. Agents and servers of every version understand these req
 Maintenance mode would not do: a rollout takes it for a departure, and it belongs to the operator.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import random

@@ -1,7 +1,5 @@
 """The main loop of the sidecar: applies a first configuration, and then each change."""
 
-from __future__ import annotations
-
 import math
 import random
 import threading

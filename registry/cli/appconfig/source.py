@@ -1,7 +1,5 @@
 """Fetches the documents and files (parts) that a sidecar needs, all from the same release."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ could not read from the terminal. In our session it receives Ctrl-C directly. It
 it, and all of them end with this process (`registry.programs`).
 """
 
-from __future__ import annotations
-
 import math
 import os
 import shutil

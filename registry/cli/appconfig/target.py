@@ -1,7 +1,5 @@
 """Installs a configuration on the host: chooses variables, checks, writes files and reloads."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys
@@ -180,7 +178,7 @@ class Target:
         try:
             replace_files(files, self.mode)
             self._run("reload", self.reload, {})
-        except (OSError, Unusable):
+        except OSError, Unusable:
             return False
         return True
 

@@ -5,8 +5,6 @@ allow, such as `DB_`. There is no pattern for all names. Even with an allowed pr
 names in `_RUNS_CODE` must be listed in full.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence

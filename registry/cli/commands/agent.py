@@ -1,7 +1,5 @@
 """`agent`: runs an agent in the foreground."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -1,7 +1,5 @@
 """`catalog datacenters`, `nodes` and `services`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as

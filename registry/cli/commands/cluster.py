@@ -1,7 +1,5 @@
 """Commands about the agent and its cluster: members, info, join, leave, reload, monitor."""
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import Any

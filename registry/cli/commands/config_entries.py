@@ -1,7 +1,5 @@
 """`config`: reads and writes configuration entries, by kind and name."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

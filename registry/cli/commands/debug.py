@@ -10,8 +10,6 @@ If the agent does not provide a part, the rest is saved and the command fails. S
 never collected.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

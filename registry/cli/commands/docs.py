@@ -1,7 +1,5 @@
 """`docs`: the documents in `registry/docs`, on the command line."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`event`: sends a user event."""
 
-from __future__ import annotations
-
 from registry.cli.command import (
     CommandError,
     Invocation,

@@ -1,7 +1,5 @@
 """`keyring`: manages the encryption keys of gossip."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as

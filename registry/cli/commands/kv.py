@@ -1,7 +1,5 @@
 """`kv get`, `put`, `delete` and `export`, with the output format that existing scripts expect."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

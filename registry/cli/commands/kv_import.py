@@ -4,8 +4,6 @@ A file may be far larger than a transaction. So the leader first checks every ke
 permissions, validators and sizes. Only then are the keys written, in the order of the file.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

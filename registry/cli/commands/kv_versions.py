@@ -1,7 +1,5 @@
 """`kv history`, `rollback` and `purge`: the earlier values of keys."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

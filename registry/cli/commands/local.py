@@ -1,7 +1,5 @@
 """Commands that work without an agent: keygen and version."""
 
-from __future__ import annotations
-
 import base64
 import os
 import secrets

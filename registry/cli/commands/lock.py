@@ -15,8 +15,6 @@ The session ends earlier if its node leaves or fails, or if an operator ends it.
 of one TTL keeps the next holder waiting until that deadline has passed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal

@@ -1,7 +1,5 @@
 """`maint`: shows or switches the maintenance mode of a node or a service."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as

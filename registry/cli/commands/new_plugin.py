@@ -1,7 +1,5 @@
 """`plugins new`: creates a working plugin package as a starting point."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
@@ -146,7 +144,6 @@ def _package(
     imports = "".join(f"from .{each} import {', '.join(hooks[each])}\n" for each in modules)
     return (
         f'"""A plugin for the registry: {name}."""\n\n'
-        "from __future__ import annotations\n\n"
         f'{imports}\n__version__ = "0.1.0"\n\n'
         f"__all__ = [{_lines(sorted(implemented), 4)}]\n"
     )

@@ -1,7 +1,5 @@
 """`operator`: shows and changes the Raft configuration, the log engine and autopilot."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`plugins list`, `info` and `check`, and the commands that plugins provide."""
 
-from __future__ import annotations
-
 import json
 import logging
 import shutil

@@ -6,8 +6,6 @@ locked by one session, which deletes them when it ends. So nothing is left behin
 here.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

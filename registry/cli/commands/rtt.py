@@ -1,7 +1,5 @@
 """`rtt`: the round-trip time between two nodes, from their network coordinates."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.cli.command import (

@@ -1,7 +1,5 @@
 """`services register` and `deregister`: with definition files or with flags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Set
 from pathlib import Path
 from typing import Any

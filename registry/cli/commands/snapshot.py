@@ -4,8 +4,6 @@ The file is a gzip-compressed tar archive with `meta.json`, `state.bin` and thei
 command verifies it when saving, and the server verifies it before replacing the state.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """`snapshot inspect` and `decode`: show what a snapshot file holds, without an agent."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """`operator usage`: counts nodes, services and instances."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

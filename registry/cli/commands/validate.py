@@ -1,7 +1,5 @@
 """`validate`: examines configuration files without an agent."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

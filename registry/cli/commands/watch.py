@@ -4,8 +4,6 @@ If the program fails, the command ends. With `-stream`, it follows `/v1/stream` 
 `watches` lists the watches that an agent runs.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import signal

@@ -1,7 +1,5 @@
 """The content of the files for a new cluster: the recommended configuration of `security.md`."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import uuid

@@ -1,7 +1,5 @@
 """`init`: its flags, and the next commands that it prints."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import shlex

@@ -6,8 +6,6 @@ hosts/NAME/    the configuration directory of one agent, with a link to one of t
 data/          data, logs and process ids of the agents that run on this machine
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import shlex
@@ -15,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from cryptography.x509 import Certificate
@@ -47,8 +45,6 @@ from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
 from registry.runtime.certificates import certificates_in, new_authority, new_key
 from registry.runtime.private_files import open_private, replace_private_file, sync_directory
-
-T = TypeVar("T")
 
 #: Pseudo host names for the tokens that hosts share, as in `-revive=_dns`. No real host can have
 #: these names.
@@ -185,7 +181,7 @@ class ClusterDirectory:
             try:
                 config = json.loads(path.read_bytes())
                 name, secret = config["node_name"], config["acl"]["tokens"]["agent"]
-            except (ValueError, LookupError, TypeError):
+            except ValueError, LookupError, TypeError:
                 name = secret = ""
             if not (name and secret and isinstance(secret, str)):
                 raise CommandError(f"{path} must be JSON with node_name and acl.tokens.agent")
@@ -310,7 +306,7 @@ def read_certificate(path: Path) -> Certificate:
     raise CommandError(f"{path} has no certificate: restore the file from your backup")
 
 
-def read_json(path: Path, kind: type[T]) -> T:
+def read_json[T](path: Path, kind: type[T]) -> T:
     """Decode a JSON file. Raises `CommandError` if the content is invalid."""
     content = parse_json(path.read_bytes().decode(errors="replace"), f"{path}:")
     try:

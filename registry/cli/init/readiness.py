@@ -4,8 +4,6 @@ An agent that started before its token existed has reported that to the leader, 
 the report until the agent has tried again. A secondary datacenter must first copy the tokens.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Collection, Sequence

@@ -7,8 +7,6 @@ comments, because only those who may create tokens can change a policy. The dire
 deletion that the command has seen, so that a later restore does not hide it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping
 

@@ -1,7 +1,5 @@
 """Reports nodes that are healthy in the catalog but missing from gossip."""
 
-from __future__ import annotations
-
 from registry.api_objects.diagnostics import AbsentNode
 from registry.cli.on_call.reading import Reader
 from registry.cli.responses import decode

@@ -1,7 +1,5 @@
 """Reports the nodes, services and checks that agents cannot sync to the catalog, and why."""
 
-from __future__ import annotations
-
 from registry.api_objects.diagnostics import BlockedRecord
 from registry.cli.on_call.reading import Reader
 from registry.cli.responses import decode

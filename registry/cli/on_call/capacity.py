@@ -1,7 +1,5 @@
 """Reads service instances and the histories of their checks, and formats their health."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from datetime import datetime

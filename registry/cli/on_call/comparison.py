@@ -1,7 +1,5 @@
 """`operator compare`, which checks that all servers have the same state. `status` uses it too."""
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Reads failing checks, grouped by service, node or zone, from the agent and prints them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.cli.on_call import screen

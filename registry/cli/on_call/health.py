@@ -1,7 +1,5 @@
 """`health`: the capacity of all services, or the instances of one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Explains the error when a command asks an agent about an instance that only has a lease."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

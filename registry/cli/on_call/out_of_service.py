@@ -3,13 +3,11 @@
 Weights are formatted here too, because they are listed in the same way.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.api_objects.steering import (
     DrainObject,
@@ -36,9 +34,6 @@ HINT_TIMEOUT_S = 10
 
 #: The fields of `Target`, as the API names them.
 TARGET_FIELDS = ("Service", "ServiceID", "Node", "Zone")
-
-T = TypeVar("T")
-_Targeted = TypeVar("_Targeted", bound=TargetObject)
 
 
 class ListedDrain(DrainObject, frozen=True, tag_field="Kind", tag="drain"):
@@ -83,7 +78,7 @@ def _in_maintenance(checks: Iterable[Any], histories: capacity.Histories) -> Ite
             )
 
 
-def read_for_hint(call: Invocation, path: str, kind: type[T], *, stale: bool) -> T | None:
+def read_for_hint[T](call: Invocation, path: str, kind: type[T], *, stale: bool) -> T | None:
     """Read a response that only serves to print a hint. Return None if that fails or is slow."""
     call.warns_of_filter = False
     with suppress(RegistryError):
@@ -91,7 +86,9 @@ def read_for_hint(call: Invocation, path: str, kind: type[T], *, stale: bool) ->
     return None
 
 
-def concerning(rows: Sequence[_Targeted], entries: Sequence[Any]) -> list[_Targeted]:
+def concerning[Targeted: TargetObject](
+    rows: Sequence[Targeted], entries: Sequence[Any]
+) -> list[Targeted]:
     """Filter drains or weights: drop those for nodes and zones with no instance in `entries`."""
     nodes = {fold(each["Node"]["Node"]) for each in entries}
     zones = {_zone(each["Service"], each["Node"]) for each in entries} - {""}

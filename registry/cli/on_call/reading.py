@@ -1,7 +1,5 @@
 """Reads from an agent, with or without a leader, and notes what is stale or missing."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the last releases of a service's configuration, and prints them beside its failures."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -4,8 +4,6 @@ Names and check output are untrusted and may contain escape sequences. So `plain
 for a pipe, which often ends in a terminal too. Colors are added afterwards.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -5,8 +5,6 @@ notice a failure, so a server must also answer a probe. A token without operator
 addresses in the Raft configuration. A token without node:read sees no names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """`status`: the leader, the servers, findings, failures and maintenance on one screen."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """`drain`, `undrain` and `weight`."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

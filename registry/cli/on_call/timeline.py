@@ -1,7 +1,5 @@
 """`timeline`: prints the entries of `/v1/timeline`, and follows it."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

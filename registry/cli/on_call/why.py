@@ -1,7 +1,5 @@
 """`why`: the reasons for which DNS and health queries return each instance of a service or not."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 from urllib.parse import quote

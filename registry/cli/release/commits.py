@@ -1,7 +1,5 @@
 """Waits for the result of a git commit, and prints it."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys

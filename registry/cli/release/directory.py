@@ -1,7 +1,5 @@
 """Lists, reads and writes the files of a release. The servers decide what each one means."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Tells the user what to do about an application whose files are held."""
 
-from __future__ import annotations
-
 from registry.api_objects.reasons import Reason, hold_text, still_held_text
 from registry.api_objects.release_plans import ReleasePlanObject
 from registry.api_objects.releases import ApplicationObject

@@ -6,8 +6,6 @@ their precedence: there `application-prod.yml` overrides `web.yml`, while in Con
 still parsed by Spring's rules.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import sys

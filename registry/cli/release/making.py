@@ -1,12 +1,10 @@
 """The commands that plan and make releases."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import defaultdict
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from registry.api_objects.release_plans import (
     ManifestObject,
@@ -48,8 +46,6 @@ from registry.cli.release.rollouts import (
 from registry.cli.responses import Decoded, decode
 from registry.values.text.durations import format_duration
 from registry.values.text.goflags import Flag, switch
-
-_Answer = TypeVar("_Answer", ManifestObject, ReleasePlanObject)
 
 #: The exit status of a plan with changes.
 HAS_CHANGES: Final = 2
@@ -373,9 +369,9 @@ def _send(call: Invocation, action: str, body: dict[str, Any]) -> object:
     return put(call, f"{action} the release", f"/v1/release/{action}", json_body=body).json()
 
 
-def _send_directory(
-    call: Invocation, action: str, directory: Directory, fields: dict[str, Any], kind: type[_Answer]
-) -> tuple[dict[str, Any], Decoded[_Answer]]:
+def _send_directory[Answer: (ManifestObject, ReleasePlanObject)](
+    call: Invocation, action: str, directory: Directory, fields: dict[str, Any], kind: type[Answer]
+) -> tuple[dict[str, Any], Decoded[Answer]]:
     """Send the files that the agent lacks. Return the request's body and the answer."""
     sent = set[str]()
     try:

@@ -3,8 +3,6 @@
 A *standing* is the state of a release for one application, as `/v1/release/state` has it.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import sys

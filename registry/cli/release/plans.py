@@ -3,8 +3,6 @@
 What several applications have in common is printed once, so a change of a shared file stays short.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import defaultdict

@@ -1,10 +1,8 @@
 """The commands about stored releases, and the status of applications."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -33,8 +31,6 @@ from registry.client import ApiError, key_path
 from registry.values.findings import Finding
 from registry.values.text.goflags import Flag
 
-T = TypeVar("T")
-
 #: With more applications than this, `status` lists only those that need attention.
 _APPLICATIONS_MAX: Final = 20
 
@@ -42,7 +38,7 @@ _APP = Flag("app", "Only this application.", default="", metavar="name")
 _WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="")
 
 
-def _read(call: Invocation, path: str, kind: type[T], **parameters: Any) -> Decoded[T]:
+def _read[T](call: Invocation, path: str, kind: type[T], **parameters: Any) -> Decoded[T]:
     with fails_as("Error reading releases"):
         response = call.client.get(path, {"app": call["app"] or None, **parameters})
         return Decoded(response.json(), kind)

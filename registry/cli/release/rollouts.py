@@ -1,7 +1,5 @@
 """The commands that wait for a release, approve it, and steer the rollout of an application."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.api_objects.releases import ApplicationObject

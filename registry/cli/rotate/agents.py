@@ -1,7 +1,5 @@
 """Polls the agents of a cluster until all have completed a step of a key rotation."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping

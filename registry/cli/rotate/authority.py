@@ -1,7 +1,5 @@
 """`rotate ca`: the certificate authority, and the certificates of the servers and of `admin/`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

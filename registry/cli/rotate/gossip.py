@@ -1,7 +1,5 @@
 """`rotate gossip`: the keyrings of the LAN and WAN pools, and `encrypt` in the files."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable

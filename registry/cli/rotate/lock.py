@@ -5,8 +5,6 @@ killed rotation can be resumed from there. It has no session, because `-deploy` 
 files after any TTL has expired.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -8,8 +8,6 @@
 No agent has to trust a new key, so each datacenter can do this alone.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Stores a key rotation's progress in the `init` directory, and deploys its files to the hosts."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shlex

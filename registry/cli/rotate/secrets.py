@@ -1,7 +1,5 @@
 """`rotate secrets`: the key that encrypts secrets. `admin/secrets.keys` never loses a key."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ A rotation deploys all files of a host. If it ran in an outdated copy of the dir
 back other keys that have been rotated since, and could erase the only key for the secrets.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Iterable

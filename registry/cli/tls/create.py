@@ -1,7 +1,5 @@
 """`tls ca create` and `tls cert create`. They write to the current directory, never over a file."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from datetime import timedelta

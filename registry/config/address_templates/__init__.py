@@ -9,8 +9,6 @@ library also where it contradicts its manual. `compatibility.md` lists these cas
 All functions work on a list of `Interface`; only `host_interfaces` reads the machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from registry.config.address_templates.interfaces import (

@@ -4,8 +4,6 @@ Each raises `ValueError` for a wrong argument. The list of interfaces is the las
 pipeline fills in.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cmp_to_key, partial

@@ -1,13 +1,12 @@
 """The addresses of this machine's network interfaces."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 from itertools import product
 from pathlib import Path
+from typing import override
 
 import msgspec
 
@@ -49,6 +48,7 @@ class Interface(msgspec.Struct, frozen=True, kw_only=True):
     def version(self) -> int:
         return 6 if ":" in self.address else 4
 
+    @override
     def __str__(self) -> str:
         """The address with its prefix length, as in `10.0.0.1/24`. A /32 or /128 is omitted."""
         is_single = self.prefix_length == self.ip.max_prefixlen

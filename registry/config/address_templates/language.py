@@ -4,8 +4,6 @@ A value is a string, an integer, a boolean, an `Interface` or a list of them. Ev
 and this module lacks raises a `ValueError` that names it.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import re

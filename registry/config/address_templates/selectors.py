@@ -1,7 +1,5 @@
 """The conditions of `include` and `exclude` in address templates."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable
 from functools import lru_cache, partial

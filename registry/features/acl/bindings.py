@@ -1,7 +1,5 @@
 """Validates binding rules, and applies them to the claims of a login."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, TypedDict

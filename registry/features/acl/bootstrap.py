@@ -1,7 +1,5 @@
 """The leader's part in creating the first management token."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -55,7 +53,7 @@ class AclBootstrap:
             return int(self._reset_file.read_text()) if self._reset_file else 0
         except FileNotFoundError:
             return 0
-        except (OSError, ValueError):
+        except OSError, ValueError:
             remedy = f"{RESET_FILE} must be readable and contain only the reset index"
             raise Rejected(f"Invalid bootstrap reset file: {remedy}") from None
 

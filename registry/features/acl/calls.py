@@ -1,6 +1,6 @@
 """The calls to the leader that need no token: bootstrap, login, and the state of replication."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -45,6 +45,7 @@ class LoginCall(LeaderCall[Token], frozen=True, array_like=True):
     bearer_token: str = ""
     meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    @override
     def __repr__(self) -> str:
         return f"LoginCall(auth_method={self.auth_method!r})"  # keeps the bearer token out of logs
 
@@ -63,6 +64,7 @@ class OidcAuthUrlCall(LeaderCall[str], frozen=True, array_like=True):
     client_nonce: str = ""
     meta: dict[str, str] = msgspec.field(default_factory=dict)
 
+    @override
     def __repr__(self) -> str:
         return f"OidcAuthUrlCall(auth_method={self.auth_method!r})"
 
@@ -84,5 +86,6 @@ class OidcCallbackCall(LeaderCall[Token], frozen=True, array_like=True):
     client_nonce: str = ""
     issuer: str = ""
 
+    @override
     def __repr__(self) -> str:
         return f"OidcCallbackCall(auth_method={self.auth_method!r})"

@@ -5,13 +5,11 @@ templates or legacy rules. Omitting them is not safe, because they may deny some
 written as ordinary policies.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import uuid
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -28,8 +26,6 @@ from registry.state.backup.consul.fields import GoTime
 from registry.storage.store import Reader
 from registry.values.acl import MANAGEMENT_POLICY_ID, AclLink, AclRole, Policy, TimeDetails, Token
 from registry.values.text.quote import quote
-
-_Holder = TypeVar("_Holder", Token, AclRole)
 
 _TOKEN = 17
 _POLICY = 19
@@ -179,7 +175,7 @@ class _Holders:
             for access in ("read", "write")
         )
 
-    def with_known_identities(self, holder: _Holder) -> _Holder:
+    def with_known_identities[Holder: (Token, AclRole)](self, holder: Holder) -> Holder:
         for field, kind in ("node_identities", "node"), ("templated_policies", "templated-policy"):
             if (given := getattr(holder, field)) and self._exporter.is_before(*_BIND_TYPES[kind]):
                 self._exporter.warn(f"their {field.replace('_', ' ')} become ordinary policies")
@@ -188,7 +184,9 @@ class _Holders:
                 holder = self._linked(replace(holder, **emptied), texts)
         return holder
 
-    def _linked(self, holder: _Holder, texts: list[RenderedPolicy]) -> _Holder:
+    def _linked[Holder: (Token, AclRole)](
+        self, holder: Holder, texts: list[RenderedPolicy]
+    ) -> Holder:
         links = tuple(dict.fromkeys(map(self._policy, texts)))
         return replace(holder, policies=holder.policies + links, consul_hash=b"")
 

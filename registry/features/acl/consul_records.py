@@ -4,12 +4,10 @@ Each record gives exactly the rights that it gave in Consul, or it is refused. L
 they are: like our own, they are resolved by id when they are used.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -61,8 +59,6 @@ from registry.values.acl import (
 from registry.values.consul_report import add_finding
 from registry.values.text.quote import quote
 from registry.values.text.uuids import strict_uuid_error
-
-_Named = TypeVar("_Named", Policy, AclRole)
 
 _DUPLICATE: Final = "another one has the same id, name or secret"
 _HASH_BYTES_MAX: Final = 64
@@ -199,7 +195,9 @@ def _role(importer: Importer, record: Any) -> None:
         _save_named(importer, ROLES, role)
 
 
-def _save_named(importer: Importer, table: NamedTable[_Named], record: _Named) -> None:
+def _save_named[Named: (Policy, AclRole)](
+    importer: Importer, table: NamedTable[Named], record: Named
+) -> None:
     record = replace(record, id=fold(record.id))
     refuse_on(strict_uuid_error(record.id) or size_refusal(record))
     refuse_on(naming_error(importer.tx, table, record, is_new=True))

@@ -5,8 +5,6 @@ beat "DENY", and fails each token of a policy that it cannot read. So rules in a
 rewritten.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

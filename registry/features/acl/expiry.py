@@ -1,7 +1,5 @@
 """Deletes expired tokens. That only frees their space: the authorizers already deny them."""
 
-from __future__ import annotations
-
 import time
 
 from registry.features.acl.state.tokens import DeleteExpiredTokens

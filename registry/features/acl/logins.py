@@ -7,8 +7,6 @@ bearer token and returns its claims; `bindings` turns the claims into roles and 
 A login with a browser has two calls instead, `auth_url` and `callback`, and ends in the same way.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator

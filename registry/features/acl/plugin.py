@@ -1,7 +1,5 @@
 """Adds the administration of access control to an agent."""
 
-from __future__ import annotations
-
 from types import ModuleType
 
 from registry.agent.extensions import AgentExtension, agent_hook

@@ -1,7 +1,5 @@
 """Self-checks that report broken auth methods, and errors in ACL replication."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """Connects the administration of access control to a server."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NoReturn
 

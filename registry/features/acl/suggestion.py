@@ -4,8 +4,6 @@ Smallest means least permissions: each rule names exactly what was used, at the 
 the deletion of a tree and a read of all names get a prefix rule, because nothing less allows them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 

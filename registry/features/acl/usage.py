@@ -4,9 +4,7 @@ Each server keeps its own record in memory: followers answer stale reads, and th
 Agents report the decisions of their own authorizer to any server.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, override
 
 import msgspec
 
@@ -66,6 +64,7 @@ class ReportUsageCall(Call[None], frozen=True, array_like=True):
 
     used: tuple[Permission, ...]
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Check each reported permission, which also records it as used.
 

@@ -1,9 +1,8 @@
 """Reports the permissions that tokens use on this agent to a server, for `registry acl suggest`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
+from itertools import batched
 
 from registry.agent.facade import AccessControl
 from registry.agent.protocols import Backend
@@ -22,9 +21,8 @@ async def report_usage(acl: AccessControl) -> None:
     assert uses is not None, "the configuration asks for the use of permissions"
     while True:
         for token, used in (await uses.take()).items():
-            for start in range(0, len(used), REPORTED_MAX):
-                report = ReportUsageCall(tuple(used[start : start + REPORTED_MAX]))
-                await _send(uses.backend, report, token)
+            for part in batched(used, REPORTED_MAX, strict=False):
+                await _send(uses.backend, ReportUsageCall(part), token)
         await asyncio.sleep(PAUSE_S)
 
 

@@ -1,7 +1,5 @@
 """Adds the config server: its state, its endpoints and the leader's tasks."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING

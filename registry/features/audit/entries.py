@@ -5,12 +5,10 @@ harmless, because clients put secrets into URLs, on purpose or by mistake. Each 
 is cut, so that a line has at most 8 kB.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from registry.http.api import encode_json
 from registry.http.dispatch.routing import Match
@@ -20,8 +18,6 @@ from registry.http.subjects import Subject
 from registry.redaction import redact_urls
 from registry.values.acl import HIDDEN
 from registry.values.sizes.limits import QUOTED, escaped_json
-
-T = TypeVar("T")
 
 #: The size limits for one text, and for the list of parameters or subjects. They apply to the
 #: written form, in which an escaped character takes six bytes.
@@ -115,7 +111,7 @@ def _cleaned_text(text: str, token: str) -> str:
     return f"{shown}…({len(text)} characters)" if is_cut else shown
 
 
-def _first_items(items: Iterable[T]) -> list[T]:
+def _first_items[T](items: Iterable[T]) -> list[T]:
     fitting = []
     size = 0
     for item in items:

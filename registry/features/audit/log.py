@@ -1,7 +1,5 @@
 """Intercepts HTTP requests: writes one line before a request, and one after."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -110,7 +108,7 @@ class AuditLog:
             return await call_next(incoming)
         try:
             query = parse_query(incoming.query)
-        except (ValueError, TooLarge):
+        except ValueError, TooLarge:
             query = NO_PARAMETERS  # the handler will reject the query too
         token = sent_token(query, incoming)
         # Resolved first, because the request may delete its own token.
@@ -181,7 +179,7 @@ class AuditLog:
                 permissions = await Caller.of(self._agent, token).permissions()
         except TokenNotFound:
             return _UNKNOWN
-        except (RegistryError, TimeoutError):
+        except RegistryError, TimeoutError:
             return _UNRESOLVED
         if permissions.accessor:
             return {"accessor_id": permissions.accessor}

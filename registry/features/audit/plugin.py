@@ -1,7 +1,5 @@
 """Adds the audit log to the HTTP pipeline, if `audit.enabled` is set."""
 
-from __future__ import annotations
-
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.http.extensions import HttpExtension, HttpParts, http_hook

@@ -1,7 +1,5 @@
 """Passes audit lines from the event loop to a thread that writes them, and reports lost lines."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

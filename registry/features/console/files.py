@@ -9,8 +9,6 @@ Other UIs may need scripts in their HTML or calls to other hosts, so they have t
 policy, in a `<meta>` element or with `http_config.response_headers`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -20,6 +18,7 @@ from functools import cache
 from hashlib import blake2b
 from mimetypes import MimeTypes
 from pathlib import Path
+from typing import override
 
 from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
@@ -93,13 +92,16 @@ class UiFiles(StaticFiles):
         self._path = ui_path(config)
         super().__init__(directory=self._directory, check_dir=False)
 
+    @override
     async def check_config(self) -> None:
         """Do not fail for a missing directory. `_page_for` reports that to the browser."""
 
+    @override
     def get_path(self, scope: Scope) -> str:
         name: str = scope["path"].removeprefix(self._path)
         return name + PAGE if name == "" or name.endswith("/") else name
 
+    @override
     async def get_response(self, path: str, scope: Scope) -> Response:
         if path != PAGE:
             with suppress(HTTPException, OSError):  # no such file
@@ -108,6 +110,7 @@ class UiFiles(StaticFiles):
         tag = blake2b(page, digest_size=12).hexdigest()
         return self._tagged(Response(page, media_type=HTML_TYPE), tag, scope)
 
+    @override
     def file_response(
         self,
         full_path: str | os.PathLike[str],

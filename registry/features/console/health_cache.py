@@ -5,11 +5,9 @@ flapping ends, so the cache is cleared each minute. All readers share the cache,
 server's clock and not the time that a reader sends.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 
@@ -36,9 +34,11 @@ class _HealthCache(PagedCache):
         self._reading = asyncio.Lock()
         self._began_ms = 0
 
+    @override
     def covers(self, query: _Query, permissions: Permissions) -> bool:
         return not query.name and reads_whole_catalog(permissions)
 
+    @override
     async def find(self, query: _Query, permissions: Permissions) -> tuple[int, Any]:
         """Answer from the cache. The lock keeps concurrent requests from filling it twice."""
         async with self._reading:
@@ -48,6 +48,7 @@ class _HealthCache(PagedCache):
                 self._lists.clear()
             return await super().find(query, permissions)
 
+    @override
     def rows(self, query: _Query, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
         rows: Iterable[ServiceState | CheckState]
         rows = reader.through(msgspec.structs.replace(query, name=name or "").rows(reader))
@@ -56,6 +57,7 @@ class _HealthCache(PagedCache):
             if name in (None, found):  # a query for the name "" would return all rows
                 yield found, msgspec.msgpack.encode(row)
 
+    @override
     def answer(
         self, query: _Query, reader: LongReader, selected: list[CachedPage]
     ) -> tuple[int, SharedPages]:

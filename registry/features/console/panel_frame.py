@@ -5,8 +5,6 @@ HTML to this page, which contains no data. `srcdoc` would not do: it inherits th
 forbids the panel's styles.
 """
 
-from __future__ import annotations
-
 from registry.features.console.panel_page import FRAME_POLICY, hash_of
 
 #: Shows the posted HTML, and reports clicks on links to the UI.

@@ -3,8 +3,6 @@
 The pages work without scripts, so their security policies can forbid all scripts.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence

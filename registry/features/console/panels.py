@@ -5,8 +5,6 @@ The plugin renders its panel for every request. The page may not run or load any
 pages exist only if the agent serves the UI.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Adds the backend of the web UI to the state, the server, the agent and the HTTP API."""
 
-from __future__ import annotations
-
 from types import ModuleType
 
 from registry.agent.extensions import AgentExtension, agent_hook

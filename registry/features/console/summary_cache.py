@@ -4,11 +4,9 @@ Summarizing 10,000 instances takes half a second. So a server does it once, and 
 services that have changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -34,13 +32,16 @@ class SummaryCache(PagedCache):
         self._warms_up = warms_up
         self._reading = asyncio.Lock()
 
+    @override
     def covers(self, query: SumUpServices, permissions: Permissions) -> bool:
         return not query.name and reads_whole_catalog(permissions)
 
+    @override
     async def warm_up(self) -> None:
         if self._warms_up:
             await self.find(SumUpServices())
 
+    @override
     async def find(
         self, query: SumUpServices, permissions: Permissions = ALL_PERMISSIONS
     ) -> tuple[int, Any]:
@@ -48,6 +49,7 @@ class SummaryCache(PagedCache):
         async with self._reading:
             return await super().find(query, permissions)
 
+    @override
     def rows(
         self, query: SumUpServices, reader: LongReader, name: str | None
     ) -> Iterable[NamedRow]:
@@ -55,6 +57,7 @@ class SummaryCache(PagedCache):
             if name in (None, fold(row.name)):  # a query for the name "" would return all services
                 yield fold(row.name), msgspec.msgpack.encode(row)
 
+    @override
     def answer(
         self, query: SumUpServices, reader: LongReader, selected: list[CachedPage]
     ) -> tuple[int, SharedPages]:

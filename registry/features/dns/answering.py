@@ -8,8 +8,6 @@ Each read must finish within `LIMIT_S`, because clients time out after about tha
 one question does not affect others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -18,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
@@ -66,7 +64,6 @@ from registry.values.text.durations import MILLISECOND, format_duration
 
 logger = logging.getLogger("registry.agent.dns")
 
-T = TypeVar("T")
 
 #: The limit for questions that wait for recursors, so that slow recursors do not crowd out other
 #: questions.
@@ -300,7 +297,7 @@ class Answerer:
         reply = await self._run_steps(request, steps, rules, reads)
         return None if reply is None else self._encode(request, reply, rules)
 
-    async def _recurse(self, ask: Callable[[], Awaitable[T]]) -> T:
+    async def _recurse[T](self, ask: Callable[[], Awaitable[T]]) -> T:
         return await self._recursing.run(current_caller.get(), 1, ask)
 
     async def _run_steps(
@@ -369,7 +366,7 @@ class Answerer:
             try:
                 async with asyncio.timeout(self._fallback_s(caller, step)):
                     found = await asked
-            except (RegistryError, TimeoutError):
+            except RegistryError, TimeoutError:
                 return _UNANSWERED
         else:
             found = await asked

@@ -1,7 +1,5 @@
 """`/v1/internal/dns/explain`: what this agent's DNS server returns for a service, and why."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

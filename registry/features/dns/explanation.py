@@ -1,7 +1,5 @@
 """Says why DNS returns an instance of a service or not, by the rules that `resolver` applies."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import cached_property

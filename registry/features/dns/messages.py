@@ -4,11 +4,10 @@ Both directions work on bytes. dnspython's messages would cost ten times as much
 an answer, and they group records into sets, which loses their order.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import struct
 from collections.abc import Sequence
+from typing import override
 
 import dns.flags
 import dns.name
@@ -107,6 +106,7 @@ class Subnet(msgspec.Struct, frozen=True, gc=False):
     bits: int
     prefix: bytes
 
+    @override
     def __str__(self) -> str:
         return str(ipaddress.ip_address(self.prefix.ljust(_ADDRESS_BYTES[self.family], b"\0")))
 

@@ -3,12 +3,10 @@
 Any caller can ask for endless names that do not exist, and no view helps with a new name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import merge
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -44,15 +42,19 @@ class NameFilter(PagedCache):
     followed = (node_topic(""), node_services_topic(""))
 
     @property
+    @override
     def kinds(self) -> tuple[type[Query], ...]:
         return HasNamesBelow, FindAddress
 
+    @override
     def covers(self, query: _NameQuery, permissions: Permissions) -> bool:
         return isinstance(query, HasNamesBelow) or ip_of(query.address) is not None
 
+    @override
     def list_name(self, query: _NameQuery) -> str:
         return "node" if isinstance(query, HasNamesBelow) and query.kind == "node" else "address"
 
+    @override
     def rows(self, query: _NameQuery, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
         nodes = rows_by_node(reader, NODES.prefix, name)
         if self.list_name(query) == "node":
@@ -63,6 +65,7 @@ class NameFilter(PagedCache):
             if (reverse := _reverse_name(_decode_addressed(raw).address))
         )
 
+    @override
     def select(
         self,
         query: _NameQuery,
@@ -75,6 +78,7 @@ class NameFilter(PagedCache):
         scan = partial(query.run_as, permissions)
         return (scan if ending in page.piece else None for page in pages)
 
+    @override
     def answer(
         self, query: _NameQuery, reader: LongReader, selected: list[_Scan]
     ) -> tuple[int, Any]:

@@ -11,8 +11,6 @@ Names are parsed from the end, so a tag or a query may be named like one of thes
 are case-insensitive and may contain any character: clients also look up names such as `my_service`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -165,5 +163,5 @@ def reversed_address(name: Name) -> str | None:
         return None
     try:
         return dns.reversename.to_address(name)
-    except (dns.exception.DNSException, ValueError):
+    except dns.exception.DNSException, ValueError:
         return None

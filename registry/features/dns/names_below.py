@@ -1,11 +1,9 @@
 """Queries that tell DNS whether a name without records has other names below it (RFC 8020)."""
 
-from __future__ import annotations
-
 import ipaddress
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import Literal
+from typing import Literal, override
 
 from registry.acl.permissions import Permissions
 from registry.enums import OpenEnum
@@ -42,6 +40,7 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, bool]:
         ending = f".{fold(self.name)}"
         if self.kind == "node":
@@ -59,6 +58,7 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
             )
         return max_index(reader, "nodes", "services"), found
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (dotted_nodes_topic(self.name) if self.kind == "node" else ADDRESSES_TOPIC,)
 
@@ -81,6 +81,7 @@ class DottedServices(Query[list[str]], tag="dotted-services", frozen=True, kw_on
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[str]]:
         dotted = (each for each in _first_instances(reader) if "." in each.name)
         names = (_reversed(each.name) for each in dotted if may_read_service(permissions, each))

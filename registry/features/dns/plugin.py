@@ -1,7 +1,5 @@
 """Adds the DNS server, the query that only it needs, and the endpoint that explains it."""
 
-from __future__ import annotations
-
 from types import ModuleType
 
 from registry.agent.extensions import AgentExtension, agent_hook

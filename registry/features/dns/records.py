@@ -3,8 +3,6 @@
 Records and names are in wire format, so a response only has to join them.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable

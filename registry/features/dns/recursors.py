@@ -4,8 +4,6 @@ A client's question and the response to it are relayed as bytes. Any caller can 
 asking for a name in its own domain, and decoding one message can block the event loop for seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -20,8 +20,6 @@ instances, from which `draw` picks a random few for each response. Randomness co
 `random.Random` passed in, time from an argument.
 """
 
-from __future__ import annotations
-
 import random
 import string
 from bisect import bisect
@@ -29,7 +27,7 @@ from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate, pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 import dns.name
 import msgspec
@@ -164,8 +162,7 @@ class Reply(msgspec.Struct, frozen=True, gc=False):
     fails_open: bool = False
 
 
-T = TypeVar("T")
-Steps = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 
 
 def resolve(
@@ -206,7 +203,7 @@ def _cuts(weights: Iterable[int]) -> list[int]:
     return list(accumulate(count * (weight - lower) for count, (weight, lower) in steps))
 
 
-def _sample(items: Sequence[T], count: int, rng: random.Random) -> list[T]:
+def _sample[T](items: Sequence[T], count: int, rng: random.Random) -> list[T]:
     """Like `rng.sample`, at a third of its cost: the first steps of a Fisher-Yates shuffle."""
     pool = list(items)
     for at in range(count):
@@ -340,7 +337,7 @@ class _Search:
             return self._no_data()
         return Reply(authority=[self.soa], rcode=Rcode.NXDOMAIN)
 
-    def _shuffled(self, items: Sequence[T]) -> list[T]:
+    def _shuffled[T](self, items: Sequence[T]) -> list[T]:
         self.is_reusable = False
         return _sample(items, len(items), self.rng)
 

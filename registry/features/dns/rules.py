@@ -1,7 +1,5 @@
 """The DNS configuration of an agent, prepared for lookups."""
 
-from __future__ import annotations
-
 import msgspec
 from dns.name import Name
 

@@ -1,7 +1,5 @@
 """A self-check that tests a server's DNS by looking up `consul.service`."""
 
-from __future__ import annotations
-
 import dns.message
 import dns.name
 

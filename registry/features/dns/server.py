@@ -1,7 +1,5 @@
 """The DNS listeners: UDP and TCP on every configured address."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -191,7 +189,7 @@ class DnsServer:
             while await self._answer_one(reader, writer, client):
                 accepted.establish()
                 await asyncio.sleep(0)  # let other tasks run: the buffer may hold many questions
-        except (asyncio.IncompleteReadError, OSError, TimeoutError):
+        except asyncio.IncompleteReadError, OSError, TimeoutError:
             return
         except Exception:
             logger.exception("connection failed: client=%s", client[0])

@@ -7,8 +7,6 @@ they are deleted when the session ends, which also stops the command. Every clie
 write there can run commands on this host, so this is off unless `disable_remote_exec` is false.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

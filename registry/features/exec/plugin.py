@@ -1,7 +1,5 @@
 """Runs remote jobs on an agent whose configuration allows them."""
 
-from __future__ import annotations
-
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 

@@ -1,9 +1,7 @@
 """The calls to the leader: a prober's heartbeat, and the list of who runs which check."""
 
-from __future__ import annotations
-
 from itertools import islice
-from typing import Annotated, Literal
+from typing import Annotated, Literal, override
 
 import msgspec
 from msgspec.structs import replace
@@ -71,6 +69,7 @@ class HeartbeatCall(LeaderCall[Work], frozen=True, array_like=True):
     cursor: str = ""
     results: tuple[tuple[int, Result], ...] = ()  # not a dict: dicts in calls need str keys
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Require the exact rule for probers, or acl write, because jobs contain credentials.
 
@@ -93,6 +92,7 @@ class ExternalChecksCall(LeaderCall[list[ExternalCheck]], frozen=True, array_lik
     service: str = ""
     checks: tuple[tuple[str, str], ...] = ()
 
+    @override
     def visible(self, permissions: Permissions, value: list[ExternalCheck]) -> list[ExternalCheck]:
         may = permissions.would_allow
 

@@ -1,7 +1,5 @@
 """Which definitions in the catalog a prober can run, and how."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 import msgspec

@@ -9,8 +9,6 @@ Time is counted in ticks of one second. A stalled leader does not tick, so it do
 own pause for silent probers.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Reports which agents run each external check, and which checks nobody runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.agent.caller import Caller

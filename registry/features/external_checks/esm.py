@@ -1,7 +1,5 @@
 """Coexists with consul-esm: finds the checks it runs, and restores fields that it drops."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

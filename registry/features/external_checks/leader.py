@@ -1,12 +1,11 @@
 """Runs on the leader: passes the catalog's checks to a `Dispatcher`, and stores their results."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Iterable
-from typing import Any, TypeVar
+from itertools import batched
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -45,8 +44,6 @@ from registry.values.sizes import limits
 
 logger = logging.getLogger("registry.server.leader")
 
-T = TypeVar("T")
-Row = TypeVar("Row", Check, Node, Service)
 
 #: The most rows that are handled in one step of the event loop, and the most writes in flight.
 STEP = 64
@@ -198,9 +195,9 @@ class _Leadership:
             await self._read_changes()
             keys = list(self._dispatcher.changed)
             self._dispatcher.changed.clear()
-            for start in range(0, len(keys), STEP):
+            for part in batched(keys, STEP, strict=False):
                 async with task_group() as group:
-                    for key in keys[start : start + STEP]:
+                    for key in part:
                         group.create_task(self._decide(key))
 
     async def _read_changes(self) -> None:
@@ -219,7 +216,9 @@ class _Leadership:
             if _has_flag(node, "external-probe"):
                 self._stale[fold(node.node), fold(_PING_ID)] = None
 
-    async def _rows(self, table: Table[Row], *parts: str) -> AsyncIterator[Row]:
+    async def _rows[Row: (Check, Node, Service)](
+        self, table: Table[Row], *parts: str
+    ) -> AsyncIterator[Row]:
         start = table.key(*parts)
         stop = prefix_stop(start)
         while rows := list(self._reader.scan(start, stop, limit=STEP)):
@@ -344,7 +343,7 @@ def _has_flag(node: Node | None, key: str) -> bool:
     return node is not None and (node.meta or {}).get(key) == "true"
 
 
-async def _in_steps(items: Iterable[T]) -> AsyncIterator[T]:
+async def _in_steps[T](items: Iterable[T]) -> AsyncIterator[T]:
     for count, item in enumerate(items, 1):
         yield item
         if count % STEP == 0:

@@ -1,7 +1,5 @@
 """Adds external checks to an agent."""
 
-from __future__ import annotations
-
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.values import AgentConfig
 from registry.hooks import SelfCheck, hookimpl

@@ -1,7 +1,5 @@
 """The prober: runs the checks that the leader assigns to this agent, and reports status changes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Reports the external checks that no prober runs."""
 
-from __future__ import annotations
-
 from registry.agent.caller import Caller
 from registry.features.external_checks.calls import ExternalChecksCall
 from registry.values.findings import Finding

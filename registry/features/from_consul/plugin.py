@@ -1,12 +1,10 @@
 """Imports the data directory of a Consul agent, and reads and writes snapshots of Consul."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import ModuleType
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, override
 
 from registry.agent.consul_import import ConsulImport, import_hook
 from registry.agent.extensions import AgentExtension, agent_hook
@@ -71,31 +69,37 @@ def registry_consul_import() -> ConsulImport:
 class _Import(ConsulImport):
     """Implements `ConsulImport`. It imports each module on first use, as most agents need none."""
 
+    @override
     def directory_error(self, config: AgentConfig) -> None:
         return None
 
+    @override
     def service_ids(self, data_dir: str, types: Sequence[CheckType]) -> set[str]:
         from registry.features.from_consul.client.formats import consul_services
 
         return consul_services(data_dir, types)
 
+    @override
     def validate_stopped(self, data_dir: str) -> None:
         from registry.features.from_consul.client.process import validate_consul_stopped
 
         validate_consul_stopped(data_dir)
 
+    @override
     def move_server(self, loaded: LoadedConfig, plugins: Plugins) -> None:
         from registry.features.from_consul.server.move import move_server
 
         self.take_back(Path(loaded.config.data_dir))
         move_server(loaded, plugins)
 
+    @override
     def take_back(self, data_dir: Path) -> None:
         if has_consul_run(data_dir):
             from registry.features.from_consul.hand_back.directory import take_back
 
             take_back(data_dir)
 
+    @override
     def import_directory(
         self, source: Path, own: Path, loaded: LoadedConfig, types: Sequence[CheckType]
     ) -> None:
@@ -105,6 +109,7 @@ class _Import(ConsulImport):
             raise StorageError(f"{source} belongs to a Consul server: start `registry agent` on it")
         import_directory(source, own, loaded, types)
 
+    @override
     def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
         from registry.features.from_consul.client.directory import preview
 
@@ -116,11 +121,13 @@ class _Import(ConsulImport):
             findings += preview_move(loaded, plugins)
         return findings
 
+    @override
     def converter_of(self, caller: Caller) -> ConvertState:
         from registry.features.from_consul.snapshot.dump import converter_of
 
         return converter_of(caller)
 
+    @override
     def convert_offline(
         self, state: IO[bytes], meta: dict[str, Any], login_types: Callable[[], Sequence[LoginType]]
     ) -> tuple[IO[bytes], ConsulReport]:

@@ -3,8 +3,6 @@
 Only the user deletes these folders.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

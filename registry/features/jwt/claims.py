@@ -1,7 +1,5 @@
 """Validates the claims of a JWT whose signature is correct, and maps them (RFC 7519, 4.1)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,13 +1,11 @@
 """HTTP requests to an issuer, limited in time and size, without redirects or a proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,14 +17,12 @@ DOCUMENT_BYTES_MAX: Final = 512 << 10
 #: A change of the system's CA certificates takes effect within this time.
 TRUST_TTL_S: Final = 300.0
 
-T = TypeVar("T")
-
 
 def trust(ca_cert: str, field: str = "JWKSCACert") -> ssl.SSLContext:
     """Return a TLS context that trusts `ca_cert`, else the system's CAs. Raises `ValueError`."""
     try:
         return trusting_context(ca_pem=ca_cert)
-    except (ssl.SSLError, TypeError, ValueError):
+    except ssl.SSLError, TypeError, ValueError:
         raise ValueError(f"'{field}' is not a certificate in PEM format") from None
 
 
@@ -75,7 +71,7 @@ async def fetch(url: str, ca_cert: str, headers: Mapping[str, str] | None = None
     return document
 
 
-def decoded(document: bytes, kind: type[T], title: str) -> T:
+def decoded[T](document: bytes, kind: type[T], title: str) -> T:
     """Decode JSON. Raises `ValueError` with a text that begins "invalid TITLE"."""
     try:
         return msgspec.json.decode(document, type=kind)

@@ -1,14 +1,12 @@
 """Fetches the keys that an issuer publishes at a URL (JWKS), and keeps them for a while."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final
+from typing import Final, override
 from urllib.parse import urlsplit
 
 import msgspec
@@ -97,6 +95,7 @@ class DiscoveredKeySet(RemoteKeySet):
             await self.refreshed()
         return self._provider
 
+    @override
     async def _fetch_keys(self) -> bytes:
         url = f"{self._url.rstrip('/')}/.well-known/openid-configuration"
         provider = decoded(await fetch(url, self._ca_cert), Provider, "discovery document")

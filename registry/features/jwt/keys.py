@@ -4,8 +4,6 @@ Call these functions in a thread. They import the libraries, which takes tens of
 which only a leader with such an auth method needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -51,7 +49,7 @@ def _load_pem(data: bytes) -> Any:
         if b"BEGIN CERTIFICATE" in data:
             return x509.load_pem_x509_certificate(data).public_key()
         return load_pem_public_key(data)
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         raise ValueError(_NO_KEY) from None
 
 
@@ -107,7 +105,7 @@ def signed_payload(token: str, keys: Sequence[IssuerKey], allowed: Sequence[str]
 
     try:
         header = jwt.get_unverified_header(token)
-    except (jwt.PyJWTError, ValueError, RecursionError):
+    except jwt.PyJWTError, ValueError, RecursionError:
         raise LoginRefused("error parsing token: not a signed JWT in compact form") from None
     if "crit" in header:
         raise LoginRefused("error parsing token: critical header extensions are not supported")

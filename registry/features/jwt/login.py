@@ -1,7 +1,5 @@
 """Verifies a JWT with the keys and rules in the `Config` of an auth method."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

@@ -1,14 +1,12 @@
 """Login by OpenID Connect: the authorization code flow with PKCE, `state` and `nonce`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from msgspec.structs import replace
 
@@ -30,8 +28,6 @@ STEP_LIMIT_S: Final = 10.0
 
 #: Separate threads, so that anonymous clients and a slow provider delay no other work.
 _workers = ThreadPoolExecutor(8, thread_name_prefix="oidc")
-
-T = TypeVar("T")
 
 
 class OidcLogin:
@@ -138,7 +134,7 @@ def _id_token_error(claims: Mapping[str, Any], client_id: str, nonce: str) -> st
     return None if claims.get("nonce") == nonce else "nonce claim does not match this login"
 
 
-async def _step(title: str, settings: OidcSettings, work: Callable[[], T]) -> T:
+async def _step[T](title: str, settings: OidcSettings, work: Callable[[], T]) -> T:
     """Run `work` in a thread. Errors are logged, and not shown to the anonymous client."""
     try:
         async with asyncio.timeout(STEP_LIMIT_S):

@@ -4,8 +4,6 @@ Call these functions in a thread: they import the libraries. They raise `ValueEr
 for the log and has no secret.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from typing import Any

@@ -1,10 +1,8 @@
 """The `Config` of an auth method of the type `oidc`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, override
 
 from msgspec import field
 
@@ -26,6 +24,7 @@ class OidcSettings(JwtSettings, frozen=True, rename="pascal", forbid_unknown_fie
     uses_pkce: bool = field(default=True, name="OIDCClientUsePKCE")
     logs_claims: bool = field(default=False, name="VerboseOIDCLogging")
 
+    @override
     def __repr__(self) -> str:
         return f"OidcSettings(client_id={self.client_id!r})"  # keeps the secret out of logs
 

@@ -5,8 +5,6 @@ finish the logins that the former one started. The key comes from the client sec
 servers have.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import urlsafe_b64encode
 from collections import OrderedDict

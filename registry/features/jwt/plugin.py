@@ -1,7 +1,5 @@
 """Adds the login types `jwt` and `oidc`."""
 
-from __future__ import annotations
-
 from registry.hooks import LoginType, hookimpl
 
 

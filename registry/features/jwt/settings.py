@@ -1,10 +1,8 @@
 """The `Config` of an auth method of the type `jwt`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -44,9 +42,6 @@ class JwtSettings(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_f
     clock_skew_leeway: int | str = 0
 
 
-Settings = TypeVar("Settings", bound=JwtSettings)
-
-
 def leeway_s(given: int | str, default_s: float) -> float:
     """Convert a leeway setting to seconds. Zero means the default; negative means no leeway."""
     nanoseconds = parse_duration(given or "0") if isinstance(given, str) else given
@@ -60,7 +55,9 @@ def read_settings(config: Mapping[str, Any]) -> JwtSettings:
     return settings
 
 
-def decode_settings(config: Mapping[str, Any], kind: type[Settings]) -> Settings:
+def decode_settings[Settings: JwtSettings](
+    config: Mapping[str, Any], kind: type[Settings]
+) -> Settings:
     spellings = {name.lower(): name for name in kind.__struct_encode_fields__}
     # Drop empty values: clients also send the keys of other types of auth methods.
     given = {spellings.get(key.lower(), key): value for key, value in config.items() if value}

@@ -4,8 +4,6 @@ Source:
 https://kubernetes.io/docs/reference/kubernetes-api/authentication-resources/token-review-v1/
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl
@@ -143,7 +141,7 @@ def _settings(config: Mapping[str, Any]) -> _Settings:
     try:
         # An empty `cadata` would trust the system's authorities.
         trust = trusting_context(ca_pem=ca_cert or "none")
-    except (ssl.SSLError, TypeError, ValueError):
+    except ssl.SSLError, TypeError, ValueError:
         raise ValueError("Config.CACert is not a certificate in PEM format") from None
     return _Settings(host.rstrip("/"), trust, token, audiences)
 

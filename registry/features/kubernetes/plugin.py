@@ -1,7 +1,5 @@
 """Adds the login type `kubernetes`."""
 
-from __future__ import annotations
-
 from registry.hooks import LoginType, hookimpl
 
 

@@ -1,7 +1,5 @@
 """Adds versions of keys: their state, endpoints and leader task."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """The call with which an agent asks the leader whether the servers may have lost leases."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.calls.base import LeaderCall

@@ -1,7 +1,5 @@
 """`/v1/lease`: instances without an agent."""
 
-from __future__ import annotations
-
 from registry.features.leases.relay import LeaseRelay
 from registry.features.leases.state import DeregisterLease, RegisterLease, RenewLease
 from registry.http import subjects

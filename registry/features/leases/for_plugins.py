@@ -1,7 +1,5 @@
 """`api.leases`: leases for plugins."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.agent.api.actor import Actor

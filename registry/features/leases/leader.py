@@ -4,8 +4,6 @@ As for sessions (`registry.server.expiry`), a renewal only moves a timer, unless
 already been proposed. A leader that may have missed renewals starts all timers again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Adds leases: their state, their endpoints, the leader's timers and the agent's sync step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import ModuleType
 from typing import TYPE_CHECKING

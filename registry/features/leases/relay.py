@@ -5,8 +5,6 @@ at the next renewal. So the agent registers them again in its full sync, for whi
 (`registry.state.data_loss`). It uses the holder's token, and keeps nothing on disk.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict

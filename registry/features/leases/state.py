@@ -5,9 +5,7 @@ collide between services, and write on the service is enough. The node is create
 instance, and removed with the last.
 """
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -148,6 +146,7 @@ class RegisterLease(Command[Receipt], tag="lease-register", frozen=True, kw_only
     def key(self) -> Key:
         return key_of(self.lease.service.name, self.lease.service.id)
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         # Pass "" as the node, which skips the permission check on an instance that already has this
         # id. Otherwise another service could block the id by registering it first.
@@ -171,6 +170,7 @@ class RegisterLease(Command[Receipt], tag="lease-register", frozen=True, kw_only
         service = replace(service, node=lease_node(service.name), create_index=0, modify_index=0)
         return replace(_as_given(self.lease), service=service)
 
+    @override
     def apply(self, tx: Transaction) -> Receipt | Refused:
         if old := self.renews(tx):
             return Receipt(_store(tx, replace(old, has_lapsed=False)))
@@ -213,6 +213,7 @@ class RenewLease(Command[Receipt], tag="lease-renew", frozen=True, kw_only=True)
     def renews(self, reader: Reader) -> Lease | None:
         return find_lease(reader, self.service, self.id)
 
+    @override
     def apply(self, tx: Transaction) -> Receipt:
         lease = self.renews(tx)
         return Receipt(lease and _store(tx, replace(lease, has_lapsed=False)))
@@ -230,6 +231,7 @@ class DeregisterLease(Command[bool], tag="lease-deregister", frozen=True, kw_onl
 
     authorize = needs("service", "write", "service")
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         if find_lease(tx, self.service, self.id) is None:
             return False
@@ -245,6 +247,7 @@ class ExpireLeases(Command[None], tag="lease-expire", frozen=True, kw_only=True)
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         for key in (*self.lapsed, *self.removed):
             if (lease := LEASES.get(tx, *key)) is None:
@@ -264,6 +267,7 @@ class GetLease(Query[Lease | None], tag="lease-get", frozen=True, kw_only=True):
     authorize = needs("service", "write", "service")
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Lease | None]:
         lease = find_lease(reader, self.service, self.id)
         return lease.modify_index if lease else 0, lease

@@ -1,7 +1,5 @@
 """The leader's timers, one per lease. A timer runs until the lease lapses or is to be removed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ The result has the format in which entries are shown: fields in a fixed order, e
 unless they are always shown, and durations as texts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import isfinite

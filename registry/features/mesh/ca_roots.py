@@ -1,7 +1,5 @@
 """`/v1/connect/ca/roots`: serves the CA of `auto_encrypt` where Consul's clients expect it."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from registry.calls.credentials import NO_ISSUER, AuthorityCall

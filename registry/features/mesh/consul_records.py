@@ -1,7 +1,5 @@
 """Converts the configuration entries of a Consul snapshot. Those of other kinds are skipped."""
 
-from __future__ import annotations
-
 import io
 from typing import Any, Final
 

@@ -4,9 +4,7 @@ The registry does not run a mesh. It stores and returns each entry by itself, an
 whether a mesh could use it.
 """
 
-from __future__ import annotations
-
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 
@@ -103,11 +101,13 @@ class SetConfigEntry(Command[bool], tag="config-set", frozen=True, kw_only=True)
     rpc_name = "ConfigEntry.Apply"
     timer = "config_entry.apply"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         _validate_write(permissions, reader, self.kind, self.name)
         for name in sorted(destination_services(self.kind, self.name, self.settings)):
             permissions.validate("service", name, "read")
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         existing = ENTRIES.get(tx, self.kind, fold(self.name))
         current = 0 if existing is None else existing.modify_index
@@ -185,9 +185,11 @@ class DeleteConfigEntry(Command[bool], tag="config-delete", frozen=True, kw_only
     timer = "config_entry.delete"
     has_size_limits = False
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         _validate_write(permissions, reader, self.kind, self.name)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         existing = ENTRIES.get(tx, self.kind, fold(self.name))
         if existing is None or self.cas_index not in (None, existing.modify_index):
@@ -209,6 +211,7 @@ class GetConfigEntry(Query[ConfigEntry | None], tag="config-get", frozen=True, k
 
     uses_subject_index = True
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         """Whether to report an empty answer as filtered by ACLs.
 
@@ -216,16 +219,20 @@ class GetConfigEntry(Query[ConfigEntry | None], tag="config-get", frozen=True, k
         """
         return is_empty and permissions.hides_some("service")
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.kind != "proxy-defaults":
             permissions.validate("service", self.name, "read")
 
+    @override
     def visible(self, permissions: Permissions, value: ConfigEntry) -> ConfigEntry | None:
         return value if _may_read_entry(permissions, value) else None
 
+    @override
     def run(self, reader: Reader) -> tuple[int, ConfigEntry | None]:
         return max_index(reader, _INDEX), ENTRIES.get(reader, self.kind, fold(self.name))
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_entry_topic(self.kind, self.name),)
 
@@ -240,8 +247,10 @@ class ListConfigEntries(Query[list[ConfigEntry]], tag="config-list", frozen=True
     authorize = any_token
     visible = rows_where(_may_read_entry)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ConfigEntry]]:
         return max_index(reader, _INDEX), self.visible(permissions, ENTRIES.scan(reader, self.kind))
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_kind_topic(self.kind),)

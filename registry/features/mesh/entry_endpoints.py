@@ -1,7 +1,5 @@
 """`/v1/config`: configuration entries, identified by kind and name."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, TypedDict
 
 from registry.features.mesh import entries

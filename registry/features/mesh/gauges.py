@@ -1,7 +1,5 @@
 """The gauge `state.config_entries`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from registry.agent.telemetry.server_gauges import StateGauge

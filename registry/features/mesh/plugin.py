@@ -1,7 +1,5 @@
 """Adds configuration entries and the CA roots."""
 
-from __future__ import annotations
-
 from types import ModuleType
 
 from registry.agent.extensions import AgentExtension, agent_hook

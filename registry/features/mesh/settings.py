@@ -1,7 +1,5 @@
 """The fields of configuration entries, in the notation of `registry.values.proxy_settings`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from registry.values.proxy_settings import PROXY_SETTINGS, parse_settings

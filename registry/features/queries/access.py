@@ -1,7 +1,5 @@
 """Access control for prepared queries. An unnamed query is protected only by its secret id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

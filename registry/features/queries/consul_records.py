@@ -5,8 +5,6 @@ possibly with the rights of its stored token. A template above a limit is import
 because it returns only an error.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec.structs import replace

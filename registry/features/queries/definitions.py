@@ -1,7 +1,5 @@
 """A prepared query: a stored search for the instances of a service."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.values.fields.bounds import Unsigned

@@ -1,10 +1,7 @@
 """`/v1/query`: creates, changes and executes prepared queries."""
 
-from __future__ import annotations
-
 import random
 import re
-from typing import TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -103,8 +100,6 @@ from registry.values.fields.decoding import ObjectKind
 from registry.values.health.traffic import in_weighted_order
 from registry.values.sizes.limits import validate_sizes
 from registry.values.text.durations import MILLISECOND
-
-T = TypeVar("T")
 
 # Query ids are secret: an id lets anybody run the query, with the token that the query stores.
 routes = Routes(is_namespaced=True, has_secret_ids=True)
@@ -379,7 +374,7 @@ for _method in ("OPTIONS", "POST", "HEAD", "PATCH"):
     routes.add(_method, "/v1/query/")(_other_method)
 
 
-def _found(request: ApiRequest, meta: ReadResult[T | Refused | None]) -> T:
+def _found[T](request: ApiRequest, meta: ReadResult[T | Refused | None]) -> T:
     """Return the value of a read. Raise `HttpError` if it is missing or an error."""
     headers = tuple(index_headers(meta))
     if isinstance(meta.value, Refused):

@@ -8,11 +8,9 @@ sent.
 Source: API page of prepared queries, `Service.Failover`.
 """
 
-from __future__ import annotations
-
 import logging
 from itertools import islice
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -27,7 +25,7 @@ from registry.features.queries.access import HIDDEN_TOKEN, without_token
 from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
 from registry.state.acl.declarations import any_token
-from registry.state.base import ReadOptions, ReadResult, Refused, T_co
+from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.state.catalog.queries import FindAddress
 from registry.values.sizes.limits import shortened
 
@@ -37,10 +35,10 @@ if TYPE_CHECKING:  # client agents do not load the server
 logger = logging.getLogger("registry.agent")
 
 
-class QueryResult(msgspec.Struct, Generic[T_co], frozen=True):
+class QueryResult[T = object](msgspec.Struct, frozen=True):
     """A query's result and its origin. `failovers` counts the other datacenters tried."""
 
-    meta: ReadResult[T_co]
+    meta: ReadResult[T]
     datacenter: str
     failovers: int = 0
     has_failed: bool = False  # one of the other datacenters did not answer

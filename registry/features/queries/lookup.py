@@ -1,7 +1,5 @@
 """Finds the instances of a prepared query, for names like `NAME.query.consul`."""
 
-from __future__ import annotations
-
 from registry.agent import reading
 from registry.agent.caller import Caller
 from registry.agent.lookups import LookupRequest, LookupResult, read_for_lookup

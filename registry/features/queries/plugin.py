@@ -1,7 +1,5 @@
 """Adds prepared queries: their state, their endpoints, their failover and their names in DNS."""
 
-from __future__ import annotations
-
 from types import ModuleType
 
 from registry.agent.extensions import AgentExtension, agent_hook

@@ -10,11 +10,10 @@ definition serves a whole group of services.
     query-sessions    session, id   -> id
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Callable
+from typing import override
 
 import msgspec
 
@@ -92,16 +91,19 @@ class CreateQuery(Command[str], tag="query-create", frozen=True, kw_only=True):
     rpc_name = "PreparedQuery.Apply"
     timer = "prepared-query.apply"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         # An unnamed query needs no permission. Without a session, any caller could fill the state.
         if not (has_name(self.query) or self.query.session):
             raise Rejected(f"Invalid prepared query: {NEEDS_SESSION}")
         validate_query_write(permissions, self.query)
 
+    @override
     def stamped(self, now_ms: int) -> CreateQuery:
         query = msgspec.structs.replace(self.query, id=str(uuid.uuid4()))
         return msgspec.structs.replace(self, now_ms=now_ms, query=query)
 
+    @override
     def apply(self, tx: Transaction) -> str | Refused:
         return _set_query(tx, self.query, None) or self.query.id
 
@@ -115,9 +117,11 @@ class UpdateQuery(Command[str], tag="query-update", frozen=True, kw_only=True):
     rpc_name = "PreparedQuery.Apply"
     timer = "prepared-query.apply"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, self.query, _find_query(reader, self.query.id))
 
+    @override
     def apply(self, tx: Transaction) -> str | Refused:
         existing = modifiable(self.query.id, _find_query(tx, self.query.id))
         if isinstance(existing, Refused):
@@ -134,9 +138,11 @@ class DeleteQuery(Command[bool], tag="query-delete", frozen=True, kw_only=True):
     rpc_name = "PreparedQuery.Apply"
     timer = "prepared-query.apply"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_query_write(permissions, None, _find_query(reader, self.id))
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         existing = modifiable(self.id, _find_query(tx, self.id))
         if isinstance(existing, Refused):
@@ -241,6 +247,7 @@ class ListQueries(DiscoveryQuery[list[PreparedQuery]], tag="query-list", frozen=
     authorize = any_token
     visible = listed_queries
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[PreparedQuery]]:
         return max_index(reader, _INDEX), self.visible(permissions, QUERIES.scan(reader))
 
@@ -256,10 +263,12 @@ class GetQuery(
     authorize = any_token
     visible = one_query
 
+    @override
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
         found = _find_query(reader, self.id)
         return (0 if isinstance(found, Refused) else max_index(reader, _INDEX)), found
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (query_topic(self.id),)
 
@@ -279,10 +288,12 @@ class ExplainQuery(
 
     visible = one_query
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if isinstance(stored := _stored_for(reader, self.name), PreparedQuery):
             validate_query_read(permissions, stored)  # before a template is rendered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, PreparedQuery | Refused | None]:
         return 0, resolve(reader, self.name, self.segment)
 
@@ -305,9 +316,11 @@ class Execution(InstanceSelection, frozen=True):
         """
         return bool(self.instances)
 
+    @override
     def selected(self) -> list[InstanceHealth]:
         return self.instances
 
+    @override
     def among(self, instances: list[InstanceHealth]) -> Execution:
         return Execution(_without_secrets(self.query), instances, unusable=self.unusable)
 
@@ -362,14 +375,17 @@ class ExecuteQuery(
     authorize = any_token
     visible = _visible_execution
 
+    @override
     def captured_token(self, reader: Reader) -> str:
         """The token in the definition, which replaces the token of the caller, or ""."""
         query = _stored_for(reader, self.name)
         return query.token if isinstance(query, PreparedQuery) else ""
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Execution | Refused | None]:
         return 0, self._execute(ALL_PERMISSIONS, reader)
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, Execution | Refused | None]:
@@ -386,6 +402,7 @@ class ExecuteQuery(
         _put_first(near, found.instances)
         return found
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         query = resolve(reader, self.name, self.segment)
         if not isinstance(query, PreparedQuery):
@@ -417,13 +434,16 @@ class RunQuery(Query[Execution], tag="query-run", frozen=True, kw_only=True):
     authorize = any_token
     visible = _visible_execution
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Execution]:
         return 0, run_query(reader, self.query, connect=self.connect)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Execution]:
         found = run_query(reader, self.query, permissions, connect=self.connect)
         return 0, self.visible(permissions, found)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         wanted = self.query.service
         return instance_topics(reader, wanted.service, connect=self.connect or wanted.connect)
@@ -444,6 +464,7 @@ class HasQueriesBelow(Query[bool], tag="query-names-below", frozen=True, kw_only
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, bool]:
         ending = f".{fold(self.name)}"
         return max_index(reader, _INDEX), any(

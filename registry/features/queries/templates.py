@@ -1,7 +1,5 @@
 """Renders a template: replaces `${…}` in its texts with parts of the requested name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Validation runs before the proposal and not in `apply`, because servers of diffe
 accept different patterns.
 """
 
-from __future__ import annotations
-
 from registry.errors import TooLarge
 from registry.features.queries.access import HIDDEN_TOKEN
 from registry.features.queries.definitions import PREFIX_TEMPLATE, PreparedQuery

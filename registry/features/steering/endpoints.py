@@ -1,7 +1,5 @@
 """`/v1/drains` and `/v1/weights`: lists, sets and ends drains and weights."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final

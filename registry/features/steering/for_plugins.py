@@ -1,9 +1,6 @@
 """`api.drains`: drains for plugins."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import asdict
@@ -20,8 +17,6 @@ from registry.features.steering.state import (
 )
 from registry.plugin_api import Read
 from registry.values.steering import Drain, Target
-
-T = TypeVar("T")
 
 
 class AgentDrains(msgspec.Struct, frozen=True):
@@ -45,7 +40,7 @@ class AgentDrains(msgspec.Struct, frozen=True):
     async def delete(self, target: Target, *, label: str = "") -> None:
         await self._write(EndDrain(target=target, label=label))
 
-    async def _write(self, command: TargetCommand[T]) -> T:
+    async def _write[T](self, command: TargetCommand[T]) -> T:
         actor = self._actor
         self._reach()
         with actor.explaining_denials():

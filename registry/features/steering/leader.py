@@ -1,7 +1,5 @@
 """The leader's task that ends drains when they expire."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

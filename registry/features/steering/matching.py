@@ -1,7 +1,5 @@
 """Finds the instances that a drain or weight applies to, and the reverse."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 

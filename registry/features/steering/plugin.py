@@ -1,7 +1,5 @@
 """Adds drains and weights: their state, endpoints and API for plugins, and the leader's task."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING

@@ -1,9 +1,7 @@
 """Sets, ends and lists drains and weights, and keeps the catalog in line with them."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal, override
 
 import msgspec
 from msgspec.structs import replace
@@ -31,7 +29,6 @@ from registry.state.base import (
     Event,
     Listing,
     Refused,
-    T_co,
     Transaction,
     max_index,
 )
@@ -65,18 +62,17 @@ from registry.values.leases import leased_service
 from registry.values.steering import Drain, Target, adjustment_of, is_drain
 from registry.values.text.quote import first_few
 
-Row = TypeVar("Row", bound=StoredDrain | StoredWeight)
-
 #: The most services or obstacles that the result of a command lists.
 _NAMED_MAX: Final = 20
 
 
-class TargetCommand(Command[T_co], frozen=True, kw_only=True):
+class TargetCommand[T = object](Command[T], frozen=True, kw_only=True):
     target: Target
     reason: str = ""
 
     is_slow = True  # a target may have thousands of instances
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_write(permissions, self.target)
         stored = _as_stored(reader, self.target)
@@ -166,6 +162,7 @@ class SetDrain(TargetCommand[DrainOutcome], tag="drain-set", frozen=True, kw_onl
     ttl_ms: TimeMs = 0
     force: bool = False
 
+    @override
     def visible(
         self, permissions: Permissions, value: DrainOutcome | Refused
     ) -> DrainOutcome | Refused:
@@ -177,6 +174,7 @@ class SetDrain(TargetCommand[DrainOutcome], tag="drain-set", frozen=True, kw_onl
         hidden = [HIDDEN] if len(names) < len(value.endangered) else []
         return replace(value, endangered=(*names, *hidden))
 
+    @override
     def apply(self, tx: Transaction) -> DrainOutcome | Refused:
         target = _as_stored(tx, self.target)
         expires_ms = tx.now_ms + self.ttl_ms if self.ttl_ms else self.expires_ms
@@ -269,6 +267,7 @@ class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_o
 
     label: str = ""
 
+    @override
     def visible(
         self, permissions: Permissions, value: UndrainOutcome | Refused
     ) -> UndrainOutcome | Refused:
@@ -277,6 +276,7 @@ class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_o
         shown = (each for each in value.obstacles if _may_read(permissions, each.target))
         return replace(value, obstacles=tuple(shown))
 
+    @override
     def apply(self, tx: Transaction) -> UndrainOutcome | Refused:
         if error := storage.request_error(self.target, self.reason):
             return _invalid("drain", error)
@@ -306,6 +306,7 @@ class ExpireDrain(Command[None], tag="drain-expire", frozen=True, kw_only=True):
     is_slow = True
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         if (due := storage.next_expiry(tx)) and due.at_ms <= tx.now_ms:
             storage.drop_expiry(tx, due)  # a restored snapshot may lack the drain
@@ -329,6 +330,7 @@ class SetWeight(TargetCommand[WeightOutcome], tag="weight-set", frozen=True, kw_
 
     weight: int | None
 
+    @override
     def apply(self, tx: Transaction) -> WeightOutcome | Refused:
         target = _as_stored(tx, self.target)
         weight = self.weight
@@ -387,7 +389,7 @@ def _place(node: Node) -> object:
 # Queries
 
 
-class _TargetListing(Listing[Row], frozen=True, kw_only=True):
+class _TargetListing[Row: StoredDrain | StoredWeight](Listing[Row], frozen=True, kw_only=True):
     """Lists drains or weights: all, or those of `target`, or those that may affect `service`."""
 
     service: str = ""
@@ -398,10 +400,12 @@ class _TargetListing(Listing[Row], frozen=True, kw_only=True):
     filtered_by = ("node", "service")
     authorize = any_token
 
+    @override
     def visible(self, permissions: Permissions, value: list[Any]) -> list[Any]:
         shown = (each for each in value if _may_read(permissions, each.target))
         return [replace(each, author=shown_author(permissions, each.author)) for each in shown]
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.service or self.target) and self.may_hide(permissions)
 
@@ -419,6 +423,7 @@ class _TargetListing(Listing[Row], frozen=True, kw_only=True):
 class ReadDrains(_TargetListing[StoredDrain], tag="drain-list", frozen=True, kw_only=True):
     """Lists drains."""
 
+    @override
     def rows(self, reader: Reader) -> Generator[StoredDrain, None, int]:
         return self.rows_of(reader, DRAINS)
 
@@ -426,6 +431,7 @@ class ReadDrains(_TargetListing[StoredDrain], tag="drain-list", frozen=True, kw_
 class ReadWeights(_TargetListing[StoredWeight], tag="weight-list", frozen=True, kw_only=True):
     """Lists weights."""
 
+    @override
     def rows(self, reader: Reader) -> Generator[StoredWeight, None, int]:
         return self.rows_of(reader, WEIGHTS)
 

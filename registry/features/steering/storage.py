@@ -7,8 +7,6 @@
 `apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

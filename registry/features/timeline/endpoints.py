@@ -1,7 +1,5 @@
 """`/v1/timeline`: the entries of the timeline, and the histories of checks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from functools import partial

@@ -1,7 +1,5 @@
 """`api.timeline`: the timeline for plugins."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

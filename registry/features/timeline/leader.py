@@ -1,7 +1,5 @@
 """The leader's task that records its election, and each restore."""
 
-from __future__ import annotations
-
 from registry.features.timeline.recording import RecordEvent
 from registry.server.host import ReplicatedState
 from registry.state.topics import ALL

@@ -1,7 +1,5 @@
 """Adds the timeline: its state, its endpoints, its topic of the stream and the leader's task."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import ModuleType
 from typing import TYPE_CHECKING

@@ -1,12 +1,10 @@
 """Reads of the timeline and of the histories of checks, filtered by the reader's permissions."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache, partial
 from itertools import islice, takewhile
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -82,13 +80,16 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
     authorize = any_token
     visible = unfiltered
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         has_keys = any(map(self._has_kind, KEY_KINDS))
         return [self.prefix or b""] if has_keys and not self.only_listable else []
 
+    @override
     def under_key_list_policy(self) -> ReadTimeline:
         return self if self.prefix else replace(self, only_listable=True)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         # Ignore what the query found. Otherwise the "filtered" header would reveal whether a
         # guessed name has entries.
@@ -107,6 +108,7 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
             return False
         return not permissions.would_allow("key", "", "list")
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, TimelinePage]:
         if self._hides_all(permissions):
             return 0, TimelinePage([], False)
@@ -172,6 +174,7 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
             return entry.index >= hosted_since(entry.node)
         return not service or service == fold(entry.service)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         only_keys = self.prefix is not None and not (self.service or self.node)
         of_kinds = tuple(map(kind_topic, self.kinds or (KEY_KINDS if only_keys else ())))
@@ -269,9 +272,11 @@ class CheckRecords(Listing[CheckRecord], tag="timeline-checks", frozen=True, kw_
     visible = rows_where(may_read_check)
     authorize = any_token
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.service or self.node) and self.may_hide(permissions)
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[CheckRecord, None, int]:

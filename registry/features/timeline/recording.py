@@ -3,11 +3,9 @@
 A write that changes nothing, the renewal of a session and a new output of a check leave no entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, override
 
 from registry.acl.permissions import Permissions
 from registry.enums import EventAction, TimelineKind
@@ -51,6 +49,7 @@ class RecordEvent(Command[None], tag="timeline-event", frozen=True, kw_only=True
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         tx.events.append(Event(self.kind, self.action, node=self.node))
 
@@ -61,9 +60,11 @@ class AddNote(Command[None], tag="timeline-note", frozen=True, kw_only=True):
     service: Annotated[str, Bound(max_length=TEXT_MAX)]
     text: Annotated[str, Bound(max_length=TEXT_MAX)]
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("service", self.service, "write")
 
+    @override
     def apply(self, tx: Transaction) -> None:
         tx.events.append(Event("note", "noted", service=self.service, reason=self.text))
 

@@ -20,8 +20,6 @@ An entry belongs to one *group*, such as the keys that one author changes. Withi
 `apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections import defaultdict

@@ -1,11 +1,9 @@
 """Request coalescing: a group of identical blocking requests shares one read and one response."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -16,8 +14,6 @@ from registry.http.requests.params import PRETTY
 from registry.http.responses.formatting import accepts_gzip
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.machine import encode_query
-
-T = TypeVar("T")
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.reading.reads import Reads
@@ -36,9 +32,6 @@ class Rendered(Protocol):
     @property
     def response(self) -> ApiResponse | None:
         """The shared response, or None if each request has to render its own."""
-
-
-R = TypeVar("R", bound=Rendered)
 
 
 class _BlockingCount(msgspec.Struct, frozen=True):
@@ -70,7 +63,7 @@ class CoalescedRead:
         self._deadline_s = time.monotonic() + options.wait_ms / 1000
         self.is_over = not options.min_index
 
-    async def next_result(
+    async def next_result[T, R: Rendered](
         self,
         query: Query[T],
         index: int,
@@ -99,7 +92,7 @@ class CoalescedRead:
         target = request.caller.datacenter, request.token, options.mode, options.max_stale_ms
         return encode_query(query), index, target, pretty, gzip, self._variant
 
-    async def _join(
+    async def _join[T, R: Rendered](
         self,
         query: Query[T],
         index: int,
@@ -114,7 +107,7 @@ class CoalescedRead:
         with _BlockingCount(reads, 1):
             return await self._request.shared.join(self._group_key(query, index), work, left_s)
 
-    async def _read_for_group(
+    async def _read_for_group[T, R: Rendered](
         self,
         query: Query[T],
         index: int,

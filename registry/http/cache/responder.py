@@ -5,11 +5,8 @@ blocking read waits. This module adds what only HTTP has: on the way to a server
 share a cached response, or one blocking read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -21,8 +18,6 @@ from registry.http.cache.table import CachedResponse, CacheKey, cache_key
 from registry.http.requests.caching import cache_headers
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.sizes.bounded_dict import BoundedDict
-
-T = TypeVar("T")
 
 #: How many outdated indexes are remembered. Late watchers arrive soon after a change.
 _OUTDATED_MAX = 256
@@ -39,7 +34,7 @@ class ReadResponder:
         #: This is only a hint: each read still compares its index with the current result.
         self._outdated = BoundedDict[int, bool](_OUTDATED_MAX)
 
-    def respond(
+    def respond[T](
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> Awaitable[ApiResponse]:
         """Return the rendered result of `query`. This is the `Responder` of a request."""
@@ -48,7 +43,7 @@ class ReadResponder:
             return self._from_server(request, query, options, render)
         return self._from_view_or_server(route, request, query, options, render)
 
-    async def _from_view_or_server(
+    async def _from_view_or_server[T](
         self,
         route: Route,
         request: ApiRequest,
@@ -76,7 +71,7 @@ class ReadResponder:
             return await shown(view.result_now(options.mode))
         return await self._cache.respond_from_view(request, view, shown, is_hit=is_hit)
 
-    async def _from_server(
+    async def _from_server[T](
         self, request: ApiRequest, query: Query[T], options: ReadOptions, render: Render[T]
     ) -> ApiResponse:
         """Answer with a server's result. Share the work with identical requests, if possible."""
@@ -91,7 +86,7 @@ class ReadResponder:
                 return (await cache.get_or_read(read, options)).response
         return await render(await request.caller.read(query, options))
 
-    async def _alone_or_coalesced(
+    async def _alone_or_coalesced[T](
         self, cache: ResponseCache, read: CacheableRead[T], options: ReadOptions
     ) -> CachedResponse:
         """Answer a blocking read. The first of several identical reads goes to the server alone.
@@ -113,7 +108,7 @@ class ReadResponder:
                 self._watchers[name] = left
 
 
-async def _coalesced(
+async def _coalesced[T](
     cache: ResponseCache, read: CacheableRead[T], options: ReadOptions
 ) -> CachedResponse:
     """Return the current response if it is newer than the index. Else join a `CoalescedRead`."""
@@ -136,13 +131,13 @@ async def _coalesced(
     return changed or await cache.get_or_read(read, at_once)
 
 
-async def _as_miss(render: Render[T], result: ReadResult[T]) -> ApiResponse:
+async def _as_miss[T](render: Render[T], result: ReadResult[T]) -> ApiResponse:
     response = await render(result)
     response.headers += cache_headers(None)
     return response
 
 
-async def _as_hit(render: Render[T], result: ReadResult[T]) -> ApiResponse:
+async def _as_hit[T](render: Render[T], result: ReadResult[T]) -> ApiResponse:
     response = await render(result)
     response.headers += cache_headers(result.last_contact_ms / 1000)
     return response

@@ -13,10 +13,7 @@ One object serves one configuration. The pipeline replaces it after a reload, so
 began before cannot leave an outdated response behind.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import Generic, TypeVar
 from weakref import ref
 
 import msgspec
@@ -37,14 +34,12 @@ from registry.server.reading.cache_validator import (
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.kv import KvEntry
 
-T = TypeVar("T")
-
 #: Appended to a cache key so that the pipeline's direct lookup misses the response, and the handler
 #: has to run. It cannot collide with a real key, because no query string has a space.
 _FROM_VIEW = b" view"
 
 
-class CacheableRead(msgspec.Struct, Generic[T], frozen=True):
+class CacheableRead[T](msgspec.Struct, frozen=True):
     """A read whose response may be cached under `key`."""
 
     request: ApiRequest
@@ -104,7 +99,7 @@ class ResponseCache:
         """Whether this agent is a server that can answer such a read from its own state."""
         return self._validator is not None and self._validator.last_contact_ms(options) is not None
 
-    async def respond_from_view(
+    async def respond_from_view[T](
         self, request: ApiRequest, view: View[T], render: Render[T], *, is_hit: bool
     ) -> ApiResponse:
         """Return the view's result as a response, and cache that response.
@@ -132,7 +127,7 @@ class ResponseCache:
             self._table.put(key, cached, source, size_of(key, cached.response))
         return cached.response
 
-    async def get_or_read(self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
+    async def get_or_read[T](self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
         """Return the response to a read that does not block."""
         validator = self._validator
         key = read.key
@@ -150,7 +145,9 @@ class ResponseCache:
             return await self._shared.queued(name, lambda: self._cached_or_read(read, options))
         return await self._cached_or_read(read, options)
 
-    async def _cached_or_read(self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
+    async def _cached_or_read[T](
+        self, read: CacheableRead[T], options: ReadOptions
+    ) -> CachedResponse:
         """Return the cached response if it is valid, otherwise run the query.
 
         For a consistent read, the caller has already had a quorum confirm this leader.
@@ -163,7 +160,9 @@ class ResponseCache:
             return entry.value
         return await self._read_and_store(read, options)
 
-    async def _read_and_store(self, read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
+    async def _read_and_store[T](
+        self, read: CacheableRead[T], options: ReadOptions
+    ) -> CachedResponse:
         """Run the query, and cache its response if possible."""
         validator = self._validator
         if (
@@ -203,12 +202,12 @@ class ResponseCache:
         return cached
 
 
-async def read_uncached(read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
+async def read_uncached[T](read: CacheableRead[T], options: ReadOptions) -> CachedResponse:
     """Run the query on a server, and return its finished response without storing it."""
     return await render_result(read, await read.request.caller.read(read.query, options))
 
 
-async def render_result(read: CacheableRead[T], result: ReadResult[T]) -> CachedResponse:
+async def render_result[T](read: CacheableRead[T], result: ReadResult[T]) -> CachedResponse:
     """Return the finished response for `result`, with the facts that blocking reads need."""
     value: object = result.value
     is_empty = not value

@@ -1,7 +1,5 @@
 """Stores cached HTTP responses, and computes their keys and sizes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

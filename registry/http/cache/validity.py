@@ -1,7 +1,5 @@
 """Decides whether a response that a server has cached from its own state is still valid."""
 
-from __future__ import annotations
-
 from typing import Final
 from weakref import ref
 

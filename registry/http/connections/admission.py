@@ -8,8 +8,6 @@ A connection and the middleware see only its `Admission`. Behind that are three 
   (`registry.runtime.pacing.admission`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

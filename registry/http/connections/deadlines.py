@@ -4,8 +4,6 @@ Deadlines are plain fields of a connection. `registry.http.server` compares them
 a second, because a timer per request would cost more than reading a key.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """One request and its response: the ASGI call, on top of uvicorn's `RequestResponseCycle`."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Awaitable, Callable

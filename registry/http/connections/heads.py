@@ -1,7 +1,5 @@
 """The rules for the head of a request that uvicorn lacks, and the response to a rejected head."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

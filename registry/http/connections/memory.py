@@ -4,8 +4,6 @@ Each connection has limits of its own, but a client can open many. Beyond the to
 that holds the most loses its largest request or response (`registry.runtime.shares.Budget`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,10 +1,8 @@
 """Stands between uvicorn and the transport, to adjust and to limit what uvicorn writes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, override
 
 from uvicorn.protocols.http.flow_control import FlowControl
 
@@ -67,9 +65,11 @@ class Output(FlowControl):
     def close(self) -> None:
         """Do nothing: the connection closes itself, once that cannot destroy the response."""
 
+    @override
     def pause_reading(self) -> None:
         """Do nothing: uvicorn pauses so early that a disconnect would go unnoticed."""
 
+    @override
     def resume_writing(self) -> None:
         super().resume_writing()
         self._deadline_s = 0.0

@@ -7,11 +7,9 @@ input is parsed, when the next request starts, and when the connection closes. `
 what stock uvicorn would do instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import copy_context
-from typing import Any, cast
+from typing import Any, cast, override
 
 import httptools
 from uvicorn import Config
@@ -104,6 +102,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     # Called by the event loop
 
+    @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         # After a reset, the socket no longer tells uvicorn the client's address.
@@ -111,6 +110,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self.flow = Output(transport, self._memory)
         self.deadline_s = self.loop.time() + self._deadlines.head_s
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the handler: a query must not outlive its client (compatibility.md, 1.1)."""
         super().connection_lost(exc)
@@ -119,16 +119,18 @@ class LimitedProtocol(HttpToolsProtocol):
         self.admission.close()
         self._context.run(count_objects.set, None)  # break the reference cycle
 
-    def data_received(self, data: bytes) -> None:
+    @override
+    def data_received(self, data: bytes | memoryview) -> None:
         if self._final_bytes is not None:
             return
         self._unparsed.extend(data)
         if not self._awaits_turn:
             self._awaits_turn = True
-            self.admission.pace(self._parse, data)
+            self.admission.pace(self._parse, bytes(data))
         if self._awaits_turn:
             self._apply_limits()
 
+    @override
     def eof_received(self) -> bool:  # type: ignore[override]
         """Handle the end of input through a queue, as thousands of clients may leave at once.
 
@@ -239,6 +241,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     # Called by the parser
 
+    @override
     def on_message_begin(self) -> None:
         # For the first request, the deadline has been running since `connection_made`.
         if self.url and self._final_bytes is None:
@@ -246,6 +249,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._is_parsing = True
         super().on_message_begin()
 
+    @override
     def on_headers_complete(self) -> None:
         target = self.url
         parser = self.parser
@@ -283,6 +287,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._head_bytes = 0
         self.deadline_s = self.loop.time() + self._deadlines.body_s
 
+    @override
     def on_body(self, body: bytes) -> None:
         self._head_bytes = 0
         if (exchange := self._receiving) is None:
@@ -296,6 +301,7 @@ class LimitedProtocol(HttpToolsProtocol):
             begun_s = exchange.body_begun_s = exchange.body_begun_s or now_s
             self.deadline_s = self._deadlines.of_next_part(begun_s, exchange.body_bytes, now_s)
 
+    @override
     def on_message_complete(self) -> None:
         if self.headers:  # trailers
             heads.validate_size(self.url, self.headers, self._head_bytes, self._head_limit)
@@ -316,9 +322,11 @@ class LimitedProtocol(HttpToolsProtocol):
 
     # Serving
 
+    @override
     def _start_asgi_task(self, cycle: object, app: object) -> None:
         """Do nothing: `_start` creates the task, and keeps it in order to cancel it."""
 
+    @override
     def on_response_complete(self) -> None:
         """Do nothing: `_finish` follows, and needs no timer for each request."""
 
@@ -352,6 +360,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     # Closing
 
+    @override
     def shutdown(self) -> None:
         """Close the connection after the requests in progress. Called when the server stops."""
         if self._queue:

@@ -4,8 +4,6 @@ The plugin calls from its own event loop. Each request is one task on the agent'
 reaches back to the plugin's loop for the parts of streamed bodies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -8,8 +8,6 @@ The parsing here can be rough: a request that is served is read again by `protoc
 always closes the connection.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

@@ -1,9 +1,7 @@
 """TLS for HTTPS: uses reloaded certificates, and tells clients why a handshake failed."""
 
-from __future__ import annotations
-
 import ssl
-from typing import Any
+from typing import Any, override
 
 
 class _AlertingConnection(ssl.SSLObject):
@@ -19,6 +17,7 @@ class _AlertingConnection(ssl.SSLObject):
     outgoing: ssl.MemoryBIO
     _has_failed = False
 
+    @override
     def do_handshake(self) -> None:
         if not self._has_failed:
             try:
@@ -38,6 +37,7 @@ class HttpsContext(ssl.SSLContext):
 
     current: ssl.SSLContext
 
+    @override
     def wrap_bio(
         self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **options: Any
     ) -> ssl.SSLObject:

@@ -5,8 +5,6 @@ requests. So a piece ends where a request probably ends, and the connection chec
 between pieces. Only the parser decides where a request really ends.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -21,8 +21,6 @@ Every agent, also one in a network, rejects the form posts of web pages. They ar
 that a browser sends to another site without asking that site first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Translates between ASGI and the requests and responses of the pipeline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """The rules for the `Host` header of a request. Source: RFC 9112, sections 3.2 and 3.2.2."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from functools import lru_cache

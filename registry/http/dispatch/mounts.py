@@ -4,14 +4,12 @@ Starlette selects the route. The pipeline then treats the application like the h
 endpoint: `AsgiCall` runs it in a task, and turns the messages that it sends into an `ApiResponse`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import closing
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from starlette import routing
 from starlette.datastructures import URLPath
@@ -186,14 +184,17 @@ class ApiRoute(routing.BaseRoute):
         described = dict.fromkeys(methods, operations)
         pipeline.router.announce(RoutedPattern(self.pattern, {}, described))
 
+    @override
     def matches(self, scope: Scope) -> tuple[routing.Match, Scope]:
         if not takes_names(self._route) and self._pipeline.router.redirect(scope["raw_path"]):
             return routing.Match.NONE, {}  # the pipeline redirects it
         return self._route.matches(scope)
 
+    @override
     def url_path_for(self, name: str, /, **path_params: Any) -> URLPath:
         return self._route.url_path_for(name, **path_params)
 
+    @override
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         if isinstance(self._route, routing.Mount):
             argument = scope["path"][len(scope["root_path"]) + 1 :]

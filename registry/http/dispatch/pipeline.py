@@ -9,8 +9,6 @@ after its request has passed all rules, and a new configuration drops it. So a r
 path, parameters and token would pass them too, unless a rule looks at one of its headers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import ipaddress
@@ -280,7 +278,7 @@ class RequestPipeline:
         if self._has_acl:
             try:
                 token = _token_in(parse_query(query), headers) or self.agent.acl.tokens.default
-            except (TooLarge, ValueError):
+            except TooLarge, ValueError:
                 return None
         # Cache keys never contain `index` or `wait`, so a blocking read finds nothing.
         if (key := cache_key(raw_path, query, token, headers)) not in cache.keys:

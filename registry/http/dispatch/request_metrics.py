@@ -1,7 +1,5 @@
 """The metrics of HTTP requests. They are named by route, not by path, to limit their number."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from registry.agent.facade import AgentFacade

@@ -5,8 +5,6 @@ rest of the path is a name and is never normalized: `a//b` and `a/../b` are name
 A path that finds its endpoint only after normalization, or with a final slash, has a `redirect`.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Mapping
 from html import escape

@@ -1,7 +1,5 @@
 """`/v1/agent/check…`: the agent's checks, and status reports for TTL checks."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import asdict, replace

@@ -3,8 +3,6 @@
 Configuration, host, members, live log, plugins, watches; join, leave, reload and its tokens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

@@ -1,7 +1,5 @@
 """`/v1/agent/…/maintenance`: switches maintenance mode of the node or a service on and off."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from registry.http.api import ApiRequest, Routes

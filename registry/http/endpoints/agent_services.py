@@ -3,15 +3,13 @@
 If there is a leader, a new service is in the catalog before the client gets its response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -71,7 +69,6 @@ from registry.values.watch_types import NO_DEFINITION
 
 routes = Routes(is_namespaced=True)
 
-Definition = TypeVar("Definition")
 
 _SERVICE = argument("service", "The id of the service.")
 _HASH = Parameter("hash", "Wait while the service's content has this hash.")
@@ -462,7 +459,7 @@ def _name_if_large(body: Any) -> str | None:
     return name if is_large and isinstance(name, str) else None
 
 
-def read_definition(
+def read_definition[Definition](
     request: ApiRequest,
     body: Any,
     read: Callable[..., Definition],

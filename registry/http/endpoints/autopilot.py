@@ -1,7 +1,5 @@
 """`/v1/operator/autopilot`: the settings of autopilot, and the health of the servers."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any, TypedDict
 

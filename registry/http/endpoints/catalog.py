@@ -1,7 +1,5 @@
 """`/v1/catalog`: registers directly with the catalog, and lists nodes and services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`/v1/operator/compare`: whether all servers have the same state."""
 
-from __future__ import annotations
-
 from registry.api_objects.comparison import (
     ComparedServerObject,
     ComparisonObject,

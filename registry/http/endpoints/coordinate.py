@@ -1,7 +1,5 @@
 """`/v1/coordinate`: network coordinates of nodes, which predict round-trip times."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TypedDict
 

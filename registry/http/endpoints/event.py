@@ -1,7 +1,5 @@
 """`/v1/event`: fires user events, and lists those that this agent has received."""
 
-from __future__ import annotations
-
 import time
 import uuid
 

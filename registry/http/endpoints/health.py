@@ -1,7 +1,5 @@
 """`/v1/health`: checks, and service instances with their checks."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

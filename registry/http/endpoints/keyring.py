@@ -1,7 +1,5 @@
 """`/v1/operator/keyring`: lists and changes the keys that encrypt gossip."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 
 from registry.api_objects.keys import FingerprintsObject, PoolKeysObject

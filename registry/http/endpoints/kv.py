@@ -4,13 +4,11 @@ Reading one key is the most frequent request, so its JSON is formatted directly 
 without a dictionary.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from operator import itemgetter
-from typing import NotRequired, TypedDict, TypeVar
+from typing import NotRequired, TypedDict
 from urllib.parse import urlencode
 
 import msgspec
@@ -73,9 +71,6 @@ from registry.state.kv import (
 )
 from registry.state.locks import KvLock, KvUnlock
 from registry.state.pages import Pages
-
-T = TypeVar("T")
-Row = TypeVar("Row")
 
 routes = Routes(is_namespaced=True)
 
@@ -243,7 +238,7 @@ async def _entry(
     return ApiResponse(200, body, JSON_TYPE, index_headers(result), is_json=True)
 
 
-async def _list(
+async def _list[Row, T](
     request: ApiRequest,
     query: Query[list[Row]],
     show: Callable[[Row], T],

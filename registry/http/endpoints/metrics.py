@@ -1,7 +1,5 @@
 """The agent's metrics: as JSON, as a stream of JSON, and in the text format of Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any, TypedDict

@@ -3,8 +3,6 @@
 An agent only removes its own services and checks. If it answered 200, the instance would stay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """`/v1/operator/ok-to-stop`: whether the cluster can do without an agent now."""
 
-from __future__ import annotations
-
 import time
 
 from registry.agent.caller import Caller

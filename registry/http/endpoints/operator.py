@@ -1,7 +1,5 @@
 """`/v1/operator`: the Raft configuration, leadership, the log engine, the freeze, and usage."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any, TypedDict, get_args
 

@@ -4,8 +4,6 @@ Everything is rejected unless `enable_debug` is set or access control is on. Go'
 exist for Python, so only `cmdline` works. To profile a running agent, use py-spy.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

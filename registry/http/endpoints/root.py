@@ -1,7 +1,5 @@
 """`/` and `/robots.txt`, for browsers and crawlers."""
 
-from __future__ import annotations
-
 from registry.config.web_ui import serves_ui, ui_path
 from registry.http.api import ApiRequest, ApiResponse, Routes, text_response
 from registry.http.dispatch.routing import redirection

@@ -4,8 +4,6 @@ They list the keys that are needed and the servers that have them, and re-encryp
 current key.
 """
 
-from __future__ import annotations
-
 from registry.api_objects.keys import NeededKeyObject, SecretsKeysObject, ServerKeysObject
 from registry.http.api import ApiRequest, Routes
 from registry.http.operations import ErrorResponse

@@ -1,7 +1,5 @@
 """`/v1/operator/findings`: what the registry finds when it checks itself."""
 
-from __future__ import annotations
-
 from registry.agent.self_checks.asking import read_findings
 from registry.api_objects.base import ApiObject
 from registry.http.api import ApiRequest, Routes

@@ -1,7 +1,5 @@
 """`/v1/session/`: creates, destroys, renews and lists sessions (compatibility.md, section 1.4)."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import isfinite
 from typing import Any, Final, Literal, TypedDict

@@ -1,12 +1,10 @@
 """`/v1/snapshot`: saves the replicated state to a file, and restores it."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from collections.abc import AsyncGenerator
 from functools import partial
-from typing import IO, TypeVar
+from typing import IO
 
 from msgspec.structs import replace
 
@@ -39,8 +37,6 @@ from registry.runtime.background import close_in_thread, file_in_background
 from registry.server.restores import replace_state
 from registry.state.backup.rows import BadRow
 from registry.state.base import Command, ReadResult, Refused
-
-T = TypeVar("T")
 
 routes = Routes()
 
@@ -84,7 +80,7 @@ async def save(request: ApiRequest) -> ApiResponse:
     return file_response(await save_archive(request.caller, stale=STALE.of(request)))
 
 
-def file_response(saved: ReadResult[AsyncGenerator[bytes, None]]) -> ApiResponse:
+def file_response(saved: ReadResult[AsyncGenerator[bytes]]) -> ApiResponse:
     """The response that sends a snapshot file."""
     headers = index_headers(saved)
     return ApiResponse(200, content_type=CONTENT_TYPE, headers=headers, stream=saved.value)
@@ -137,7 +133,7 @@ async def _space_error(request: ApiRequest, state: IO[bytes]) -> str:
     return "; ".join(await request.caller.ask(RestoreSpaceCall(state_bytes)))
 
 
-async def _write_step(request: ApiRequest, command: Command[T]) -> T | Refused:
+async def _write_step[T](request: ApiRequest, command: Command[T]) -> T | Refused:
     return await request.caller.write(replace(command, origin=origin_of(request, "")))
 
 

@@ -1,7 +1,5 @@
 """`/v1/status`: the leader, the other Raft peers, and whether this agent is ready."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from registry.calls.cluster import FactsCall, ReadyCall

@@ -24,12 +24,10 @@ With access control, a change of the token's permissions resets all topics, and 
 the token is deleted or expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -51,8 +49,6 @@ from registry.state.pages import Pages
 from registry.state.recent import Followed
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.values.sizes import limits
-
-T = TypeVar("T")
 
 EVENTS_TYPE: Final = "text/event-stream"
 
@@ -304,7 +300,7 @@ class _Follower:
             return True
         return self._shows_key(msgspec.json.decode(key))
 
-    async def _read(
+    async def _read[T](
         self, topic: FollowedTopic, query: Query[Any], show: Callable[[Iterable[Item]], T]
     ) -> T:
         try:

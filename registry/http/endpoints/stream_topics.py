@@ -4,12 +4,10 @@ An item is, for example, a key, a service or a node. Its value has the same form
 endpoint that lists these items, so a client can start with a normal GET and then follow the stream.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from registry.http import subjects
 from registry.http.api import ApiRequest, encode_json
@@ -35,8 +33,6 @@ from registry.state.kv import KvGet, KvPair
 from registry.state.locks import Held, HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
 from registry.values.catalog import SERVERS_SERVICE_ID, is_maintenance_id
-
-Row = TypeVar("Row")
 
 #: Key and value of an item, both as JSON.
 Item = tuple[bytes, bytes]
@@ -99,7 +95,7 @@ def _show_locks(rows: Iterable[Held]) -> Iterator[Item]:
         yield encode_json(held.session), b'{"Count":%d,"Keys":[%b]}' % (held.count, keys)
 
 
-def _lists(name: Callable[[Row], str], show: Callable[[Row], object]) -> TopicView:
+def _lists[Row](name: Callable[[Row], str], show: Callable[[Row], object]) -> TopicView:
     """Return a function that groups rows by `name`, and yields each group as one JSON list."""
 
     def show_lists(rows: Iterable[Row]) -> Iterator[Item]:

@@ -1,7 +1,5 @@
 """`/v1/txn`: transactions of several operations (compatibility.md, section 1.3)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final, NotRequired, TypedDict, cast

@@ -1,7 +1,5 @@
 """Decodes the JSON bodies of requests as leniently as Consul does."""
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import accumulate
@@ -85,7 +83,7 @@ def decode_json(body: bytes, invalid: ErrorResponse = UNDECODABLE) -> Any:
     count = validate_shape(body, invalid)
     try:
         value = msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         value = _decode_leniently(body, invalid)
     if count > limits.LIST.maximum:
         limits.validate_sizes(value)

@@ -4,18 +4,13 @@
 1.1, has the rules.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from registry.agent.result_cache import AgeLimits
 from registry.http.api import ApiRequest
 from registry.http.requests.params import CACHE_CONTROL, INVALID_CACHE_CONTROL
-
-T = TypeVar("T")
 
 Headers = list[tuple[str, str]]
 
@@ -49,7 +44,7 @@ def _seconds(text: str) -> int:
     return int(text)
 
 
-async def fetch_or_cached(
+async def fetch_or_cached[T](
     request: ApiRequest, key: object, fetch: Callable[[], Awaitable[T]]
 ) -> tuple[T, Headers]:
     """Return the result of `fetch` and the cache headers. `?cached` may reuse an older result.

@@ -4,19 +4,15 @@ Ordinary admission does not catch these writes, because their first step is chea
 later, in the log, on the disk or in the sync with the catalog, when it is too late to refuse them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from registry.agent.local.change_queue import GROUP_MAX
 from registry.http.api import ApiRequest
 from registry.runtime.shares import Slots, current_caller
 from registry.values.definitions import CheckDefinition
-
-T = TypeVar("T")
 
 #: Up to this size, a write costs as many slots as its body has bytes. Beyond it the cost grows
 #: slowly, because one long value is much cheaper than many operations of the same total size.
@@ -41,7 +37,7 @@ class _LocalChanges(Slots):
         self.share = GROUP_MAX  # one caller may use all slots: most agents have a single caller
 
 
-async def write_long(request: ApiRequest, body: bytes, work: Callable[[], Awaitable[T]]) -> T:
+async def write_long[T](request: ApiRequest, body: bytes, work: Callable[[], Awaitable[T]]) -> T:
     """Queue and run `work`, a write with a large `body`.
 
     If it raises `WaitedTooLong`, the write was not started.
@@ -78,7 +74,7 @@ async def change_local(
         await agent.sync.flush(*checks)
 
 
-def _in_turn(
+def _in_turn[T](
     request: ApiRequest, slots: type[Slots], size: int, work: Callable[[], Awaitable[T]]
 ) -> Awaitable[T]:
     kind = request.pattern, request.token

@@ -1,7 +1,5 @@
 """The errors of `?filter=` (`registry.server.reading.filters`) as HTTP statuses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

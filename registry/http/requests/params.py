@@ -3,8 +3,6 @@
 The error texts are Consul's (compatibility.md, section 1.1).
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final

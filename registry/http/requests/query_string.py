@@ -1,7 +1,5 @@
 """Decodes the query string of a request."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from urllib.parse import unquote_to_bytes

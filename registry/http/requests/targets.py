@@ -7,14 +7,11 @@ Errors come in this order: namespaces, consistency, blocking, the handler's own 
 body. An unknown datacenter fails last, with the first read or write.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -50,9 +47,6 @@ from registry.state.acl.tables import AclCommand
 from registry.state.base import WOULD_SUCCEED, Command, ReadOptions, Refused, WriteOrigin
 from registry.values.catalog import NO_DEFINITION, Check
 from registry.values.fields.absent_features import DEFAULT_SCOPE
-
-T = TypeVar("T")
-C = TypeVar("C", bound=Command)
 
 #: A blocking read waits up to 1/16 longer, chosen at random, so that clients that started together
 #: do not all return at the same time.
@@ -202,7 +196,7 @@ def blocking_ms(request: ApiRequest, wait_ns: int | None) -> int:
 # Writes
 
 
-async def write(request: ApiRequest, command: Command[T]) -> T:
+async def write[T](request: ApiRequest, command: Command[T]) -> T:
     """Run a command in the request's datacenter. Raise `HttpError` if it is rejected."""
     if command.origin is None and isinstance(command, AclCommand):
         command = replace(command, origin=origin_of(request, ""))
@@ -231,13 +225,13 @@ async def warning_headers(request: ApiRequest, checks: Iterable[Check]) -> list[
     ]
 
 
-def write_or_try(request: ApiRequest, command: Command[T]) -> Awaitable[T | None]:
+def write_or_try[T](request: ApiRequest, command: Command[T]) -> Awaitable[T | None]:
     """Like `write`, and record the author. With `?dry-run`, only validate, and return None."""
     command = with_origin(request, command)
     return _try(request, command) if DRY_RUN.of(request) else write(request, command)
 
 
-async def _try(request: ApiRequest, command: Command[T]) -> T | None:
+async def _try[T](request: ApiRequest, command: Command[T]) -> T | None:
     origin = replace(command.origin or WriteOrigin(), is_dry_run=True)
     result = await request.caller.write(replace(command, origin=origin))
     return None if result == WOULD_SUCCEED else accepted(result)
@@ -258,7 +252,7 @@ async def denial_first(
         raise
 
 
-def with_origin(request: ApiRequest, command: C) -> C:
+def with_origin[C: Command](request: ApiRequest, command: C) -> C:
     """Return the command with the client's address, identity and `?reason=`.
 
     Raise `HttpError` 400 if the reason is too long.

@@ -1,11 +1,8 @@
 """Maps rejected commands and exceptions to HTTP statuses. No other module does this."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterable
-from typing import TypeVar
 
 from registry import errors
 from registry.acl.denials import explained
@@ -16,8 +13,6 @@ from registry.state.base import Refused
 from registry.values.acl import HIDDEN
 from registry.values.sizes.limits import MESSAGE, printable
 from registry.values.text.quote import quote
-
-T = TypeVar("T")
 
 logger = logging.getLogger("registry.http")
 
@@ -59,7 +54,7 @@ def to_error(refused: Refused, headers: Iterable[tuple[str, str]] = ()) -> HttpE
     return HttpError(REFUSED_STATUS.get(refused.kind, 500), refused.reason, tuple(headers))
 
 
-def accepted(result: T | Refused) -> T:
+def accepted[T](result: T | Refused) -> T:
     """Return the result of a command. Raise `HttpError` if the command was rejected."""
     if isinstance(result, Refused):
         raise to_error(result)

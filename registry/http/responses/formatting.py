@@ -1,7 +1,5 @@
 """Encodes a response's headers, and escapes, indents and compresses its body."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import struct

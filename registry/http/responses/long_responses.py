@@ -7,14 +7,12 @@ is encoded only once.
 `registry.http.responses.formatting` joins them when it formats and compresses the response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from registry.http.api import ApiResponse, encode_json
 from registry.http.responses.formatting import SharedPiece
@@ -24,9 +22,6 @@ from registry.server.reading.list_cache import CachedRow, SharedRows
 from registry.server.reading.paged_cache import SharedPages
 from registry.state.pages import Pages
 
-Row = TypeVar("Row")
-T = TypeVar("T")
-
 #: How long a list is encoded before other tasks may run.
 SLICE_S: Final = 0.003
 
@@ -34,7 +29,7 @@ SLICE_S: Final = 0.003
 _ROWS_PER_LOOK: Final = 64
 
 
-async def set_list(
+async def set_list[Row, T](
     response: ApiResponse,
     rows: list[Row] | Pages[Row],
     show: Callable[[Row], T],
@@ -90,13 +85,13 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
     return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
 
 
-def in_turn(work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
+def in_turn[T](work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
     """Run `work` on the rows. If there are many, queue it behind other long work."""
     start = partial(work, rows)
     return run_long("rows", start) if len(rows) > _ROWS_PER_LOOK else start()
 
 
-async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
+async def in_slices[T](rows: list[T]) -> AsyncIterator[list[T]]:
     """Yield a few rows at a time, and pause whenever the caller has worked for `SLICE_S`."""
     began_s = time.perf_counter()
     for at in range(0, len(rows), _ROWS_PER_LOOK):
@@ -107,7 +102,7 @@ async def in_slices(rows: list[T]) -> AsyncIterator[list[T]]:
 
 
 def _arrays(
-    throttle: Throttle, pages: Pages, views: Callable[[Iterable[Any]], Iterator[object]]
+    throttle: Throttle, pages: Pages[Any], views: Callable[[Iterable[Any]], Iterator[object]]
 ) -> Iterator[bytes]:
     """Yield a JSON array for each page that has rows to show. Each page is freed after use."""
     while pages:

@@ -4,8 +4,6 @@ A proxy may serve the agent under a path prefix, which it removes from each requ
 no setting for this: its links are relative, or use the proxy's `X-Forwarded-Prefix`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -7,8 +7,6 @@ schemas come from the same kinds (`registry.values.fields.decoding`), so the API
 matches the code.
 """
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Reads nodes, services and checks from request bodies, alone and in catalog registrations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.config.definition_rules import expectation_error

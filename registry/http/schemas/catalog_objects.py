@@ -5,8 +5,6 @@ The fields are listed by hand and not derived, because such objects are the fast
 makes sure that they show every field of the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Settings appear twice: nested under the keys of the configuration file in CamelC
 Consul's flat names (`SerfAdvertiseAddrLAN`), which clients of the API read.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from operator import attrgetter

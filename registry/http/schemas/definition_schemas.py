@@ -1,7 +1,5 @@
 """JSON schemas of service and check definitions, made from the tables that read the bodies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.agent.checks.builtin import CHECK_TYPES

@@ -1,7 +1,5 @@
 """The facts in `/v1/agent/host`: memory, processors, system and disk."""
 
-from __future__ import annotations
-
 import os
 import platform
 import socket

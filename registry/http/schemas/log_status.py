@@ -1,8 +1,5 @@
 """JSON objects for the state of the log engine, used in several `/v1/operator` responses."""
 
-# No postponed annotations here: on Python 3.14, the text of an inherited field of a TypedDict is
-# looked up in the module of the subclass, which lacks our names.
-
 from typing import TypedDict
 
 from msgspec import UNSET, UnsetType

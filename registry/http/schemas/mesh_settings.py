@@ -4,8 +4,6 @@ Settings are stored under the API's names, however the client spelled them. Some
 shown, depending on the endpoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 

@@ -1,27 +1,23 @@
 """Derives the JSON objects in responses from records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar, get_type_hints
+from typing import Any, get_type_hints
 
 import msgspec
 
 from registry.api_objects.base import ApiObject
 
-_Object = TypeVar("_Object", bound=ApiObject)
 
-
-def derived_from(
+def derived_from[Object: ApiObject](
     record: type[msgspec.Struct], *without: str, **names: str
-) -> Callable[[type[_Object]], type[_Object]]:
+) -> Callable[[type[Object]], type[Object]]:
     """Return a class decorator that copies a record's fields, except `without`, to an API object.
 
     The class declares only added fields and fields with another type. `names` renames fields for
     the API. So a new field of the record appears in responses automatically.
     """
 
-    def derive(stated: type[_Object]) -> Any:
+    def derive(stated: type[Object]) -> Any:
         hints = get_type_hints(record) | get_type_hints(stated)
         fields = [
             (name, hints[name], msgspec.field(name=names.get(name)))

@@ -1,9 +1,7 @@
 """Nodes and services with their health, as `/v1/stream` and the web UI's endpoints show them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NotRequired, TypedDict, TypeVar
+from typing import Any, NotRequired, TypedDict
 
 import msgspec
 
@@ -23,8 +21,6 @@ from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeOverview
 from registry.state.catalog.summaries import ServiceSummary
 from registry.state.pages import Pages
-
-Row = TypeVar("Row")
 
 
 class UiNodeObject(ApiObject, frozen=True):
@@ -70,7 +66,7 @@ def node_object(found: NodeOverview) -> UiNodeObject:
     )
 
 
-async def encode_summaries(
+async def encode_summaries[Row](
     meta: ReadResult[list[Row] | Pages[Row]],
     summaries: Callable[[Iterable[Row]], Iterable[ServiceSummary]],
 ) -> list[msgspec.Raw]:

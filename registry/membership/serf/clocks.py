@@ -4,10 +4,7 @@ Source: Lamport, "Time, Clocks, and the Ordering of Events in a Distributed Syst
 keeps three of them (members, user events, queries), each starting at 1.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 #: Above this Lamport time, a clock accepts only small jumps. Otherwise a forged message with the
 #: highest 64-bit time could never be superseded.
@@ -19,8 +16,6 @@ STEP_MAX = 2**16
 
 #: The most messages accepted with the same Lamport time. Usually there are only a few.
 MESSAGES_PER_SLOT_MAX = 256
-
-_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -51,7 +46,7 @@ class LamportClock:
         self.witness(min(time, max(TIME_MAX - 1, self.time + STEP_MAX // 2)))
 
 
-class SeenMessages(Generic[_T]):
+class SeenMessages[T]:
     """Detects duplicate events and queries, which gossip and push/pull deliver routinely.
 
     It is a ring buffer that remembers the last `size` Lamport times. An older message may be a
@@ -60,7 +55,7 @@ class SeenMessages(Generic[_T]):
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._slots: dict[int, tuple[int, tuple[_T, ...]]] = {}
+        self._slots: dict[int, tuple[int, tuple[T, ...]]] = {}
         self._least_time = 0
         self.clock = LamportClock()
 
@@ -68,7 +63,7 @@ class SeenMessages(Generic[_T]):
         """Ignore messages older than `l_time`, such as those from before a join or restart."""
         self._least_time = max(self._least_time, l_time)
 
-    def add(self, l_time: int, message: _T) -> bool:
+    def add(self, l_time: int, message: T) -> bool:
         """Advance the clock and store the message. Returns False if it is a repeat or too old."""
         if not self.clock.witness(l_time):
             return False
@@ -81,6 +76,6 @@ class SeenMessages(Generic[_T]):
         self._slots[l_time % self._size] = (l_time, (*seen, message))
         return True
 
-    def slots(self) -> list[tuple[int, tuple[_T, ...]]]:
+    def slots(self) -> list[tuple[int, tuple[T, ...]]]:
         """Return each stored time with its messages, oldest first."""
         return sorted(self._slots.values())

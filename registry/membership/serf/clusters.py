@@ -11,8 +11,6 @@ links two clusters. It switches only when no server of its cluster is alive (`_f
 Source: gossip.md, section 12.3.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Sequence
 

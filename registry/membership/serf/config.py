@@ -3,8 +3,6 @@
 Source: gossip.md, section 14.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.values.text.durations import HOUR_MS, MINUTE_MS, SECOND_MS

@@ -3,8 +3,6 @@
 Source: gossip.md, section 8.7.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from registry.membership.addresses import Address, format_address

@@ -1,7 +1,5 @@
 """State that the parts of the Serf core share: identity, members, time and outputs."""
 
-from __future__ import annotations
-
 import enum
 import random
 from dataclasses import dataclass, field

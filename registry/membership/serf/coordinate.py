@@ -16,8 +16,6 @@ Source: Dabek et al., "Vivaldi: A Decentralized Network Coordinate System", 2004
 Euclidean Embedding for Host-based Network Coordinate Systems", 2009 (adjustment); gossip.md, 9.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

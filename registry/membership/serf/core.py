@@ -11,8 +11,6 @@ time, and `clusters` keeps other clusters out. They share a `SerfContext`.
 Source: gossip.md, section 8.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 
 from registry.errors import RemoteProtocolError, TooLarge

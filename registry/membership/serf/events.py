@@ -3,8 +3,6 @@
 Source: gossip.md, sections 8.4 and 8.6.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from registry.errors import RemoteProtocolError, TooLarge

@@ -6,8 +6,6 @@ has been gone for too long, or was removed by force with `prune`.
 Source: gossip.md, section 8.8.
 """
 
-from __future__ import annotations
-
 from registry.membership.serf.context import MemberPhase, SerfContext
 from registry.membership.serf.coordinate import CoordinateClient
 from registry.values.members import MemberStatus

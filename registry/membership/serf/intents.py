@@ -6,8 +6,6 @@ itself by sending a new join intent with a later time.
 Source: gossip.md, sections 8.3 and 8.6.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from registry.membership.serf.clocks import LamportClock

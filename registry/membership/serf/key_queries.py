@@ -6,8 +6,6 @@ The order matters, because the query that makes a key primary is already encrypt
 Source: gossip.md, section 10.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections import Counter
 

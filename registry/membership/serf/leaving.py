@@ -6,8 +6,6 @@
 Source: gossip.md, sections 5.8 and 8.3.
 """
 
-from __future__ import annotations
-
 import enum
 
 from registry.membership.agent_tags import RESTART_TAG

@@ -13,8 +13,6 @@ intent comes first and SWIM reports it dead afterwards. If it just stops answeri
 The methods change the table and return the event to publish. Source: gossip.md, 8.2, 8.3, 8.8.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ derives both from the structs.
 Source: gossip.md, sections 3 and 8.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from functools import partial
 from typing import Annotated, Any, TypeAlias, get_args

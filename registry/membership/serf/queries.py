@@ -9,8 +9,6 @@ its own queries too, over the network like all other members.
 Source: gossip.md, sections 8.5, 8.7 and 10.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@ to the disk, because any other lost line costs no more than one attempt to join.
 Source: gossip.md, section 11.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

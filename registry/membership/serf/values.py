@@ -1,7 +1,5 @@
 """The values in the interface of the Serf layer: members, events and effects."""
 
-from __future__ import annotations
-
 import enum
 from typing import TypeAlias
 

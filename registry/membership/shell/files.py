@@ -9,8 +9,6 @@ until the agent has met another member. While the mark exists, a new configured 
 keyring.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

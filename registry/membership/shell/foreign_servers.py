@@ -11,8 +11,6 @@ marks it as failed.
 Source: gossip.md, section 12.6.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

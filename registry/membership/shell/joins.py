@@ -1,7 +1,5 @@
 """Joins a pool through given addresses, or through the members of the last run."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import random

@@ -1,12 +1,11 @@
 """Queues of events: each listener reads at its own pace, and a slow one does not delay the pool."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
+from typing import override
 
 from registry.membership.serf.values import SerfEvent
 
@@ -25,6 +24,7 @@ class EventStream(AbstractContextManager["EventStream"], AsyncIterator[SerfEvent
         self._wake = asyncio.Event()
         self.dropped = 0
 
+    @override
     def __exit__(self, *error: object) -> None:
         self.close()
 
@@ -43,6 +43,7 @@ class EventStream(AbstractContextManager["EventStream"], AsyncIterator[SerfEvent
             self._open_streams.remove(self)
         self._wake.set()
 
+    @override
     async def __anext__(self) -> SerfEvent:
         while not self._waiting:
             if self not in self._open_streams:

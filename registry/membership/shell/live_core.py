@@ -1,7 +1,5 @@
 """State that the parts of the shell share: the cores, and the tasks that run beside the loop."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The metrics of one pool. The label `network` tells the LAN from the WAN pool."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

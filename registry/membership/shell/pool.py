@@ -5,8 +5,6 @@
 see a crash. Run it in a task of the owner's group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Mapping, MutableMapping, Sequence
@@ -331,7 +329,7 @@ class GossipPool:
         """
         self._live.now().serf.queries.respond(query, payload)
 
-    async def query(self, question: NewQuery) -> AsyncGenerator[QueryAnswer, None]:
+    async def query(self, question: NewQuery) -> AsyncGenerator[QueryAnswer]:
         """Yield answers (and acknowledgements) until the timeout. Raises `TooLarge`.
 
         Close the iterator to stop earlier.

@@ -1,14 +1,12 @@
 """The UDP and TCP sockets of a pool, on one port."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any, cast, override
 
 from registry.errors import ConfigError
 from registry.membership.addresses import Address, format_address
@@ -91,10 +89,12 @@ class PacketInbox(asyncio.DatagramProtocol):
         self.dropped = 0
         self.transport: asyncio.DatagramTransport | None = None
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not `isinstance`: the transports of some event loops do not inherit from this class.
         self.transport = cast("asyncio.DatagramTransport", transport)
 
+    @override
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
         if len(self._waiting) >= INBOX_MAX:
             self.dropped += 1
@@ -102,6 +102,7 @@ class PacketInbox(asyncio.DatagramProtocol):
         self._waiting.append((data, (addr[0], addr[1])))
         self._wake()
 
+    @override
     def error_received(self, exc: Exception) -> None:
         """Ignore the error: a packet hit a closed port, which the probes will detect anyway."""
 
@@ -118,7 +119,7 @@ class PacketInbox(asyncio.DatagramProtocol):
             return False
         try:
             self.transport.sendto(data, address)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return True
 

@@ -8,8 +8,6 @@ take turns. Replies are assembled from cached bytes, without that thread.
 Source: gossip.md, section 2.7.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Iterator, Sequence

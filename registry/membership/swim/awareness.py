@@ -6,8 +6,6 @@ worse the node's own score, the longer it waits before it suspects another node.
 Source: Lifeguard, section IV.A; gossip.md, section 5.2.
 """
 
-from __future__ import annotations
-
 
 class Awareness:
     """This node's own health, as a score from 0 (healthy) to `score_max - 1`."""

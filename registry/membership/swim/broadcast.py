@@ -13,8 +13,6 @@ message goes to every node once before it goes to any node twice, and is not dro
 Source: SWIM, section 4.1; gossip.md, section 6, which has no exception for small pools.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, insort
 from collections.abc import Hashable

@@ -1,7 +1,5 @@
 """State that the parts of the SWIM core share: identity, nodes, time and outputs."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Iterator

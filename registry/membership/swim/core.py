@@ -13,8 +13,6 @@ Bad input from the network is dropped, and counted by reason in `statistics`.
 Source: SWIM (Das et al. 2002); Lifeguard (Dadgar et al. 2017); gossip.md, sections 2 to 7.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ on all, then remove the old key.
 Source: gossip.md, sections 2.6 and 10.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING

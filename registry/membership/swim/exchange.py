@@ -14,8 +14,6 @@ node asks again some time after a join, and looks whether it is listed now.
 Source: gossip.md, section 7.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

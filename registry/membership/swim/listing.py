@@ -4,8 +4,6 @@ A node is encoded when it changes, not when it is sent. Other agents encode a no
 bytes, so a received node that is already known needs neither decoding nor merging.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

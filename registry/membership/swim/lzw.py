@@ -11,8 +11,6 @@ has 300,000 codes. So the decoder unpacks hundreds of codes with a few operation
 Source: gossip.md, section 2.4.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from functools import cache

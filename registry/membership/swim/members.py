@@ -11,8 +11,6 @@ a bad order, because nodes with similar names may share a rack or a purpose, and
 Source: gossip.md, sections 5.1, 5.5 and 5.7.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from bisect import bisect_left, insort

@@ -9,8 +9,6 @@ size are limited, so that a small packet cannot expand without end.
 Source: gossip.md, sections 2.2 to 2.6.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator, Sequence

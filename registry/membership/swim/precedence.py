@@ -16,8 +16,6 @@ they were simply compared, a forged accusation with the highest number could nev
 Source: SWIM, section 4.2; Lifeguard; gossip.md, sections 5.3 and 5.4.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 

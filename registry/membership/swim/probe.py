@@ -28,8 +28,6 @@ Source: SWIM, section 4.1; Lifeguard, section IV.A; gossip.md, section 5.1. The 
 probe of the successor and the challenge are our additions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 Source: gossip.md, section 4.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

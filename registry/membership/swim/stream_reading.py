@@ -13,8 +13,6 @@ do it in a thread.
 Source: gossip.md, sections 2.6, 2.7 and 7.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, TypeAlias
 

@@ -23,8 +23,6 @@ and 200 nodes must learn of a failure within 10 s.
 Source: Lifeguard, section IV.B; gossip.md, section 5.3.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 

@@ -6,8 +6,6 @@ derives both from the structs. Nil and empty bytes mean the same here, and are s
 Source: gossip.md, sections 2.1, 3 and 4.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from functools import lru_cache

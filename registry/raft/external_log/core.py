@@ -12,10 +12,8 @@ both cores. `registry.raft.shell.engine.calls` passes the answers of the engine 
 Invariant: the local log holds only committed entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, override
 
 from registry.errors import NotLeader
 from registry.raft.core import RaftCore
@@ -100,6 +98,7 @@ class ExternalLogCore(RaftCore):
     def is_addressee(self, message: AnyMessage) -> bool:
         return (message.receiver, message.cluster_id) == (self.id, self.config.cluster_id)
 
+    @override
     def accepts(self, message: AnyMessage) -> bool:
         return not self.is_diverged and super().accepts(message)
 
@@ -129,6 +128,7 @@ class ExternalLogCore(RaftCore):
         return not (is_busy or self.is_sealed or self._replica.disk_is_stuck)
 
     @property
+    @override
     def progress(self) -> Mapping[str, ProgressView]:
         now = self._replica.now
         voters = self._replica.voters
@@ -136,6 +136,7 @@ class ExternalLogCore(RaftCore):
         return {peer: each.view(now, is_voter=peer in voters) for peer, each in peers.items()}
 
     @property
+    @override
     def last_contact_ticks(self) -> int | None:
         """Ticks since the last heartbeat whose commit index we have reached; 0 on the leader."""
         if self.holder is not None:
@@ -143,6 +144,7 @@ class ExternalLogCore(RaftCore):
         return None if self._led_at is None else self._replica.now - self._led_at
 
     @property
+    @override
     def snapshot_floor(self) -> int:
         """The lowest index that a snapshot for a peer may have. The peer continues from the
         engine's log, which may be trimmed further than ours."""
@@ -243,6 +245,7 @@ class ExternalLogCore(RaftCore):
 
     # -- inputs of the driver ----------------------------------------------------------------
 
+    @override
     def tick(self, n: int = 1) -> None:
         self._replica.now += n
         if self.holder is not None:
@@ -251,37 +254,46 @@ class ExternalLogCore(RaftCore):
         elif self._replica.now >= self._election_at:
             self._on_election_timeout()
 
+    @override
     def ticks_to_work(self) -> int | None:
         return self.holder.ticks_to_work() if self.holder else super().ticks_to_work()
 
+    @override
     def receive(self, message: AnyMessage) -> None:
         if isinstance(message, HeartbeatRequest) and self.is_addressee(message):
             self._compare_with_leader(message)
         if not isinstance(message, AppendReply | SnapshotReply):
             super().receive(message)
 
+    @override
     def propose(
         self, data: bytes | Sequence[bytes], kind: EntryKind = EntryKind.COMMAND
     ) -> list[tuple[int, int]]:
         return self._holder_or_raise().propose([data] if isinstance(data, bytes) else data, kind)
 
+    @override
     def propose_configuration(self, change: ConfigChange | Seal) -> tuple[int, int]:
         return self._holder_or_raise().propose_configuration(change)
 
+    @override
     def read(self, context: int, *, consistent: bool) -> None:
         self._holder_or_raise().read(context, consistent=consistent)
 
+    @override
     def lease_read_index(self) -> int | None:
         return None if self.holder is None else self.holder.lease_index()
 
+    @override
     def transfer(self, target: str | None) -> None:
         self._holder_or_raise().transfer(target)
         self._resign_if_due()
 
+    @override
     def applied(self, index: int) -> None:
         super().applied(index)
         self._resign_if_due()
 
+    @override
     def persisted(self, token: int) -> None:
         super().persisted(token)
         # While the leader relays entries to us, report every sync: the report asks for more.
@@ -290,6 +302,7 @@ class ExternalLogCore(RaftCore):
         if is_due and self._leader_id and self.holder is None:
             self._report()
 
+    @override
     def gone(self, peer: str) -> None:
         """Record that the process of `peer` has ended. If it led, ask for the lease at once."""
         self._gone_at = {each: at for each, at in self._gone_at.items() if self.is_gone(each)}
@@ -297,12 +310,14 @@ class ExternalLogCore(RaftCore):
         if peer == self._leader_id:
             self.campaign()
 
+    @override
     def clock_jumped(self) -> None:
         if self.holder is not None:
             self.holder.clock_jumped()
 
     # -- the rules that differ from Raft -----------------------------------------------------
 
+    @override
     def _apply_limit(self) -> int:
         """Apply committed entries without a local sync: they are durable in the engine."""
         is_full = len(self._apply_batches) >= self.config.max_apply_batches
@@ -313,10 +328,12 @@ class ExternalLogCore(RaftCore):
             raise NotLeader(self.leader_id)
         return self.holder
 
+    @override
     def _resign_if_due(self) -> None:
         if self.holder is not None:
             self.resign(self.holder.resign_reason(self.patience_ticks))
 
+    @override
     def _become_follower(self, term: int, leader_id: str, reason: str) -> None:
         if self.holder is not None:
             self.holder.end()
@@ -325,18 +342,22 @@ class ExternalLogCore(RaftCore):
             self._reset_election_timer()
         super()._become_follower(term, leader_id, reason)
 
+    @override
     def _reset_election_timer(self) -> None:
         """Use a fixed timeout. The engine picks among candidates, so there are no split votes."""
         self._election_at = self._replica.now + self.config.stickiness_ticks
 
+    @override
     def _campaign(self, reason: str, *, transfer: bool = False) -> None:
         if self.holder is None:
             self._reset_election_timer()
             self._change_role(RaftRole.CANDIDATE, "", reason)
 
+    @override
     def _may_campaign(self) -> bool:
         return not self.is_diverged and super()._may_campaign()
 
+    @override
     def _is_eligible(self) -> bool:
         """Also let a learner lead once all voters are dead, as no leader is left to promote it."""
         replica = self._replica
@@ -356,9 +377,11 @@ class ExternalLogCore(RaftCore):
         if heartbeat.term == self.term:
             self.resign("repeated-epoch")
 
+    @override
     def _count_own_vote(self) -> None:
         """Do nothing: the engine's lease replaces votes."""
 
+    @override
     def _on_heartbeat_request(self, request: HeartbeatRequest) -> None:
         if not self._accept_leader(request):
             return
@@ -389,6 +412,7 @@ class ExternalLogCore(RaftCore):
             )
         )
 
+    @override
     def _on_heartbeat_reply(self, reply: HeartbeatReply) -> None:
         if reply.term > self.term:
             self._become_follower(reply.term, "", "higher-term")
@@ -397,6 +421,7 @@ class ExternalLogCore(RaftCore):
 
     # -- without the engine: see `relay` -----------------------------------------------------
 
+    @override
     def _on_append_request(self, request: AppendRequest) -> None:
         is_wanted = self.wants_relay and self.takes_entries and self.holder is None
         is_from_leader = (request.sender, request.term) == (self._leader_id, self.term)
@@ -404,16 +429,19 @@ class ExternalLogCore(RaftCore):
         if is_usable and relay.continues(self._log, request):
             self.extend(request.entries)
 
+    @override
     def _on_election_timeout(self) -> None:
         super()._on_election_timeout()
         if self.wants_relay:
             relay.ask_whether_behind(self._replica)
 
+    @override
     def _on_vote_request(self, request: VoteRequest) -> None:
         if self._leader_id and request.last_index < self._log.last_index:
             envelope = self._replica.envelope(request.sender)
             self._replica.send(VoteReply(**envelope, granted=False, pre=True))
 
+    @override
     def _on_vote_reply(self, reply: VoteReply) -> None:
         self._note_lag()
 

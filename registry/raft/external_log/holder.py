@@ -1,7 +1,5 @@
 """One leadership on a log engine: its uncommitted entries, its reads, its lease and its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.errors import Overloaded, TooLarge

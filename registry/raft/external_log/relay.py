@@ -13,8 +13,6 @@ If the follower cannot reach a leader either, it asks the other servers whether 
 The follower asks for each batch, so the leader keeps no state for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.raft.log import RaftLog

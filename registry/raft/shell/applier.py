@@ -1,7 +1,5 @@
 """Passes committed entries to the state machine, and their results to the proposals."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -23,8 +23,6 @@ repeated (R-52).
 depend on the length of the log: the store deletes one range.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

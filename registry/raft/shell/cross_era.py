@@ -9,8 +9,6 @@ a seal stays a correct member of its old era, until it moves on in one step:
 See `registry/raft/external_log/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

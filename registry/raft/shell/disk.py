@@ -24,13 +24,10 @@ The store handles a torn tail: after a crash, an unsynced batch is there complet
 So any inconsistency found here is corruption, and the server refuses to start (R-6, R-9).
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from array import array
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -60,7 +57,6 @@ _ENGINE_NOTES = RAFT + b"e"
 _LOG = RAFT + b"l"
 _LOG_STOP = prefix_stop(_LOG)
 
-_T = TypeVar("_T")
 
 _HEADER = struct.Struct(">QB")  # term, kind
 _CRC_BYTES = 4
@@ -577,7 +573,7 @@ def _frame(value: object) -> bytes:
     return zlib.crc32(payload).to_bytes(_CRC_BYTES, "big") + payload
 
 
-def _read(reader: Reader, key: bytes, kind: type[_T]) -> _T | None:
+def _read[T](reader: Reader, key: bytes, kind: type[T]) -> T | None:
     raw = reader.get(key)
     if raw is None:
         return None

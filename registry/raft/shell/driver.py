@@ -4,8 +4,6 @@ The constructor assembles the parts of the shell. A request waits in one of them
 its next step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -5,8 +5,6 @@ later era, or it meets another survivor of a manual recovery. Each waits until a
 old core are durable. See `registry/raft/external_log/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 from registry.raft.messages import AnyMessage, SnapshotMeta
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.applier import Applier

@@ -1,7 +1,5 @@
 """Starts and stops the task that talks to a log engine, as the log migrates between engines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 

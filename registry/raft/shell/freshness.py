@@ -1,7 +1,5 @@
 """How recent the local state is: the leader's lease, and a follower's last contact."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

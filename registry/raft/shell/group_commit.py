@@ -13,8 +13,6 @@ data for stale reads.
 reads back after a restart (R-8).
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -9,8 +9,6 @@ leases before it answers any read (R-37).
 Ticks are counted, not awaited: one timer wakes the loop at the first tick that has work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

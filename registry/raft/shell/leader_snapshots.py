@@ -8,8 +8,6 @@ while a snapshot is still being written. Otherwise a deposed leader would send c
 which another server leads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

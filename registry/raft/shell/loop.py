@@ -15,8 +15,6 @@ inputs and the same `Ready`. `eras` runs the calls to the engine, and `era_switc
 the core after a migration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The metrics of Raft. They have Consul's names, so that existing alerts keep working."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

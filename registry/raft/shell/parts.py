@@ -1,7 +1,5 @@
 """The shell's dependencies, including the interfaces of the state machine and the transport."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Reports on a server's Raft state, for autopilot and operators."""
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import TYPE_CHECKING

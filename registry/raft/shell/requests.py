@@ -1,7 +1,5 @@
 """This server's requests that wait for consensus, with the futures of their callers."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -1,7 +1,5 @@
 """Timing and limits of the shell; those of the core are in `registry.raft.config`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.values.sizes.value_room import USUAL

@@ -16,8 +16,6 @@ survive a restart either. All methods block and belong in a thread, unless their
 otherwise.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib
@@ -29,7 +27,7 @@ import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, override
 
 import msgspec
 
@@ -217,12 +215,14 @@ class FileSnapshots(SnapshotStore):
         except OSError as error:
             raise StorageError(f"cannot use the snapshot directory {root}: {error}") from error
 
+    @override
     def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
         path = self._root / meta.id / "state.bin"
         if not (path.exists() and self._is_intact(meta)):
             raise DamagedStore(path, "the server stopped while it installed this snapshot")
         return self.chunks(meta.id)
 
+    @override
     def prune(self, keep: frozenset[str]) -> None:
         """Delete old snapshots, including all that earlier runs have left."""
         while self._of_earlier_runs:
@@ -230,6 +230,7 @@ class FileSnapshots(SnapshotStore):
                 remove_tree(path)
         super().prune(keep)
 
+    @override
     def receive(self, meta: SnapshotMeta) -> IncomingSnapshot:
         """Start to receive a snapshot.
 
@@ -248,22 +249,26 @@ class FileSnapshots(SnapshotStore):
         self.incoming = incoming = self.build(meta, _INCOMING)
         return incoming
 
+    @override
     def has_room(self, size_bytes: int) -> bool:
         try:
             return shutil.disk_usage(self._root).free >= size_bytes
         except OSError as error:
             raise StorageError(f"cannot find the free space in {self._root}: {error}") from error
 
+    @override
     def build(self, meta: SnapshotMeta, prefix: str = _BUILDING) -> IncomingSnapshot:
         path = self._root / (prefix + meta.id)
         with _translated("write", meta.id):
             path.mkdir(exist_ok=True)
             return IncomingSnapshot(self, meta, (path / "state.bin").open("wb"))
 
+    @override
     def drop(self, snapshot_id: str) -> None:
         if self.metas.pop(snapshot_id, None) is not None:
             remove_tree(self._root / snapshot_id)
 
+    @override
     def keep(self, meta: SnapshotMeta, file: BinaryIO) -> None:
         path = Path(file.name).parent
         target = self._root / meta.id
@@ -283,10 +288,12 @@ class FileSnapshots(SnapshotStore):
             remove_tree(target)
             raise
 
+    @override
     def discard(self, file: BinaryIO) -> None:
         super().discard(file)
         remove_tree(Path(file.name).parent)
 
+    @override
     def _open(self, snapshot_id: str) -> BinaryIO:
         return (self._root / snapshot_id / "state.bin").open("rb")
 
@@ -298,20 +305,25 @@ class MemorySnapshots(SnapshotStore):
         super().__init__()
         self._states: dict[str, bytes] = {}
 
+    @override
     def has_room(self, size_bytes: int) -> bool:
         return True
 
+    @override
     def build(self, meta: SnapshotMeta) -> IncomingSnapshot:
         return IncomingSnapshot(self, meta, io.BytesIO())
 
+    @override
     def drop(self, snapshot_id: str) -> None:
         if self.metas.pop(snapshot_id, None) is not None:
             del self._states[snapshot_id]
 
+    @override
     def keep(self, meta: SnapshotMeta, file: BinaryIO) -> None:
         file.seek(0)
         self._states[meta.id] = file.read()
 
+    @override
     def _open(self, snapshot_id: str) -> BinaryIO:
         if snapshot_id not in self._states:
             raise StorageError(f"snapshot {snapshot_id} is gone")

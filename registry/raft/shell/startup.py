@@ -1,7 +1,5 @@
 """Creates a server's Raft core, from the stored state or for a new server without data."""
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The state that the loop changes and the other parts of the shell read."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from registry.raft.core import RaftCore

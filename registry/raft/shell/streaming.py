@@ -8,8 +8,6 @@ Installing a complete snapshot may take longer than the timeout for a reply. Whi
 busy with it, it acknowledges the whole size for every repeated chunk, and the sender keeps waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

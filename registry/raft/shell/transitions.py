@@ -1,7 +1,5 @@
 """Reports changes of the role and the configuration: first to subscribers, then to requests."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -4,10 +4,9 @@ The dialler chooses. The acceptor recognises each layer by its first byte, and e
 if a required layer is missing. So no byte of an unauthenticated caller reaches the frame decoder.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator, Sequence
+from typing import override
 
 from registry.errors import RemoteProtocolError
 from registry.rpc.caller import RemoteClient
@@ -52,6 +51,7 @@ class DiallingChannel(Channel):
         if keys and tls is None:
             self._keyed = KeyLayer(Side.DIALLER, keys)
 
+    @override
     def send(self, data: bytes) -> bytes:
         data = self._held + data
         self._held = b""
@@ -124,6 +124,7 @@ class AcceptingChannel(Channel):
             is_applicant=self._purpose is TlsPurpose.APPLYING,
         )
 
+    @override
     def send(self, data: bytes) -> bytes:
         # Send nothing before the caller has authenticated, not even the Goodbye of a stopping
         # server.

@@ -17,8 +17,6 @@ The dialler uses its primary key and the acceptor tries all of its keys, as goss
 connections open at every step of a key rotation.
 """
 
-from __future__ import annotations
-
 import hmac
 import itertools
 from collections.abc import Sequence

@@ -10,8 +10,6 @@ has a certificate but not the key cannot pass a proof on, or use it again. Each 
 label, so a proof cannot be sent back either. Keys rotate as in `key_layer`.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 

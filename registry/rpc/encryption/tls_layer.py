@@ -1,7 +1,5 @@
 """TLS over memory buffers, so that one port can serve both TLS and plain connections."""
 
-from __future__ import annotations
-
 import math
 import ssl
 from typing import Any

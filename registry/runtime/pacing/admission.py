@@ -9,8 +9,6 @@ after such a refusal its flow (caller and kind of request) *backs off*: the flow
 capped, and requests beyond the cap are refused on arrival.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -19,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 from registry.errors import WaitedTooLong
@@ -34,8 +32,6 @@ from registry.runtime.fair_queue import (
 )
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency, current_caller
-
-T = TypeVar("T")
 
 #: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004
@@ -228,7 +224,7 @@ def running_lanes() -> Lanes:
     return lanes
 
 
-async def run_long(kind: str, work: Callable[[], Awaitable[T]]) -> T:
+async def run_long[T](kind: str, work: Callable[[], Awaitable[T]]) -> T:
     """Run a long computation when it is the caller's turn. It is never refused.
 
     Each `kind` of a caller's work has its own turn. So the final steps of a read, which free its

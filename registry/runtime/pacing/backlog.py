@@ -1,16 +1,12 @@
 """A queue without duplicates, from which a worker takes a few items per event loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, NoReturn, TypeVar
-
-T = TypeVar("T")
+from typing import NoReturn
 
 
-class Backlog(Generic[T]):
+class Backlog[T]:
     """Calls `handle` for each added item, while `run` is running.
 
     Each owner has a queue, and the queues take turns. So a long queue delays only its own items.

@@ -1,7 +1,5 @@
 """A queue of short calls, of which a fixed number runs in one iteration of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

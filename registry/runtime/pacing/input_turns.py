@@ -5,21 +5,16 @@ request: pings, gossip, questions with a cached answer. Its size says little abo
 time is measured, and once a port has used `SLICE_S`, further input waits in a `FairQueue`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from typing import TypeVar
 
 from registry.runtime.fair_queue import FairQueue, Ticket
 from registry.runtime.pacing.admission import SLICE_S
 from registry.runtime.shares import CallerPath
-
-T = TypeVar("T")
 
 
 class InputTurns:
@@ -47,7 +42,7 @@ class InputTurns:
         self._end_slice()
         return self._queue.add((caller,), partial(copy_context().run, step), step)
 
-    async def run(self, caller: CallerPath, step: Callable[[], T]) -> T:
+    async def run[T](self, caller: CallerPath, step: Callable[[], T]) -> T:
         """Like `call`, but wait for the result of `step`."""
         if not self._is_full:
             return self._measure(step)
@@ -59,7 +54,7 @@ class InputTurns:
             ticket.withdraw()
             del result, ticket  # an error's traceback would form a reference cycle with them
 
-    def _measure(self, step: Callable[[], T]) -> T:
+    def _measure[T](self, step: Callable[[], T]) -> T:
         began_s = time.perf_counter()
         try:
             return step()
@@ -84,7 +79,7 @@ class InputTurns:
                 self._end_slice()
 
 
-def _resolve(result: asyncio.Future[T], step: Callable[[], T]) -> None:
+def _resolve[T](result: asyncio.Future[T], step: Callable[[], T]) -> None:
     if not result.cancelled():
         try:
             result.set_result(step())

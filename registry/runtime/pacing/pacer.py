@@ -4,8 +4,6 @@ One caller can have thousands of blocking reads, and one change wakes them all. 
 iteration they would stop Raft for seconds, and fill the memory before any response is counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools
@@ -13,9 +11,7 @@ import time
 import types
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import closing
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 #: Once coroutines have used this much time in one loop iteration, the rest wait for the next.
 SLICE_S: Final = 0.003
@@ -39,7 +35,7 @@ class Pacer:
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
 
     @types.coroutine
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Like `await coroutine`, but pause it whenever this iteration's time is used up."""
         rank = next(self._ranks)
         error: BaseException | None = None  # thrown into the coroutine at its next step

@@ -8,8 +8,6 @@ Small steps overtake large ones, so a flood of the largest requests delays ordin
 Steps of about the same size share a `FairQueue`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -5,8 +5,6 @@ Permissions are compiled once per token. After each change that can alter permis
 request of a token reads its grant again, and compiles it only if it differs.
 """
 
-from __future__ import annotations
-
 import math
 import time
 import zlib

@@ -1,9 +1,7 @@
 """The authorizer for calls that are neither commands nor queries."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -18,8 +16,6 @@ from registry.server.host import ReplicatedState
 from registry.server.stale_dumps import validate_own_state
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import ReadOptions, ReadQuery
-
-T = TypeVar("T")
 
 
 class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,11 +32,11 @@ class CheckedCalls(msgspec.Struct, frozen=True, kw_only=True):
     #: Whether another datacenter is the primary.
     is_secondary: bool
 
-    async def answer(self, call: Call[T], token: str) -> T:
+    async def answer[T](self, call: Call[T], token: str) -> T:
         """Answer a call if the token allows it. Raises `PermissionDenied`, `NotLeader`."""
         try:
             permissions = await self._current_permissions(call, token)
-        except (NoLeader, NotLeader):
+        except NoLeader, NotLeader:
             if not isinstance(call, FactsCall) or self.consensus.leader_id:
                 raise
             # There is no leader, and an operator needs `FactsCall` to learn why. A second attempt

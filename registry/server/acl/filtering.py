@@ -4,8 +4,6 @@ If the response said so only when a hidden row matched, a client could guess hid
 letter. So a query that selects by something hidden always counts as filtered.
 """
 
-from __future__ import annotations
-
 from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous
 from registry.state.base import Query
 

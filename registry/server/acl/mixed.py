@@ -4,8 +4,6 @@ Such a server holds the same state as the others and cannot check any token. As 
 all requests to the leader. As the leader it refuses them.
 """
 
-from __future__ import annotations
-
 from registry.errors import PermissionDenied
 from registry.server.peers.members import server_of
 from registry.state.acl.tables import acl_index

@@ -1,7 +1,5 @@
 """Records the use of permissions and, in observe mode, reports instead of denying."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -15,8 +15,6 @@ The primary reports which cached answers are outdated (`revalidation`). The serv
 tokens again, and no down policy uses an outdated answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

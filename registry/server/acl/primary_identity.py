@@ -6,8 +6,6 @@ the origin of the primary's data in the state (`registry.state.cluster`), and al
 it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

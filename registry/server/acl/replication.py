@@ -10,13 +10,12 @@ Therefore a round stores policies before roles before tokens, and deletes polici
 Deleted tokens go first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
 from collections.abc import Iterator
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from msgspec.structs import replace
@@ -210,6 +209,4 @@ def _differences(
 
 
 def _batches(kind: ReplicaKind, hashes: _Hashes) -> Iterator[tuple[str, ...]]:
-    ids = tuple(hashes[kind])
-    size = _BATCH_SIZES[kind]
-    return (ids[start : start + size] for start in range(0, len(ids), size))
+    return batched(hashes[kind], _BATCH_SIZES[kind], strict=False)

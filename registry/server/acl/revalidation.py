@@ -6,19 +6,15 @@ revoked token. So one blocking read watches all cached grants. It wakes when one
 policy or a role changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.acl.grants import Grant, OutdatedGrants, proof_of
 from registry.state.base import Query, ReadOptions, ReadResult
-
-T = TypeVar("T")
 
 #: Shortest time between two reads.
 PAUSE_S = 1.0
@@ -28,7 +24,9 @@ _WAIT_S: Final = 300
 class TokenStore(Protocol):
     """The servers that hold the tokens."""
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str, /) -> ReadResult[T]: ...
+    async def read[T](
+        self, query: Query[T], options: ReadOptions, token: str, /
+    ) -> ReadResult[T]: ...
 
 
 class Revalidation:

@@ -4,10 +4,8 @@ The primary owns policies, roles and global tokens. Changes of them go there wit
 token, and the primary decides. Local tokens stay here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -24,8 +22,6 @@ from registry.state.acl.tables import AclCommand
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteCommand
 from registry.state.machine import StateMachine
 
-T = TypeVar("T")
-
 #: The shortest time between two checks of a waiting read's token in the primary.
 _RECHECK_S_MIN: Final = 1.0
 #: Most calls to the primary in flight. It stops a loop if two datacenters each take the other for
@@ -39,7 +35,7 @@ class _TrustedPrimary(msgspec.Struct, frozen=True):
     backend: RemoteBackend
     identity: PrimaryIdentity
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
+    async def read[T](self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
         answer = await self.backend.read(query, options, token)
         await self.identity.validate()
         return answer
@@ -97,7 +93,7 @@ class SecondaryAcl:
             self.validate_local_tokens()
         return command.is_global(self._machine.reader)
 
-    async def write_in_primary(self, command: Command[T], token: str) -> T | Refused:
+    async def write_in_primary[T](self, command: Command[T], token: str) -> T | Refused:
         return await self.primary.write(command, token)
 
     def validate_local_tokens(self) -> None:
@@ -132,7 +128,7 @@ class SecondaryAcl:
         finally:
             self._relayed -= 1
 
-    async def _read_unchecked(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+    async def _read_unchecked[T](self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         snapshot = self._machine.snapshot()
         index, value = await answer_on_snapshot(query, snapshot, takes_pages=False)
         return ReadResult(index=index, value=value)

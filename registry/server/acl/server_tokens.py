@@ -8,8 +8,6 @@ Raft configuration, and the server at the id's address answers with the token's 
 cause that call with a forged token, so only one call to each server is open at a time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import secrets

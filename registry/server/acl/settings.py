@@ -1,7 +1,5 @@
 """The settings of access control on a server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 

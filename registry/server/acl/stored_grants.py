@@ -1,7 +1,5 @@
 """Looks up tokens on a server of the primary datacenter, and creates the built-in ACL objects."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

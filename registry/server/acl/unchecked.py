@@ -3,10 +3,7 @@
 Tokens are ignored, unless other servers of the cluster check them (`mixed`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
-from typing import TypeVar
 
 import msgspec
 
@@ -15,8 +12,6 @@ from registry.calls.dumps import StaleDumpCall
 from registry.errors import PermissionDenied
 from registry.server.acl.mixed import MIXED_MODES, AclModeCheck
 
-T = TypeVar("T")
-
 
 class UncheckedCalls(msgspec.Struct, frozen=True):
     """The `registry.server.routing.LocalCalls` of a server without access control."""
@@ -24,7 +19,7 @@ class UncheckedCalls(msgspec.Struct, frozen=True):
     others: AclModeCheck
     handlers: CallHandlers
 
-    def answer(self, call: Call[T], token: str) -> Awaitable[T]:
+    def answer[T](self, call: Call[T], token: str) -> Awaitable[T]:
         if not call.ignores_token:
             self.others.validate_open()
         if isinstance(call, StaleDumpCall) and not self.others.allow_stale_reads():

@@ -1,7 +1,5 @@
 """Finds out whether agents run, through the RPC connections that they have to any server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

@@ -10,8 +10,6 @@ The caller proves that it is the node's member of the gossip pool. A name and an
 less: all programs of a host share them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -16,8 +16,6 @@ every 50 ms. So the last-contact threshold is compared with how long a heartbeat
 (`registry.raft.shell.reports.FollowerView`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -436,7 +434,7 @@ class Autopilot:
             removal = next_removal(msgspec.structs.replace(self.inputs(), recent=frozenset(late)))
             if removal is not None and self.consensus.can_detect_failures.is_set():
                 await self._remove(removal)
-        except (NotLeader, StorageError):
+        except NotLeader, StorageError:
             raise
         except RegistryError as error:
             logger.warning("autopilot step failed: error=%s", error)

@@ -27,15 +27,13 @@ Meanwhile a blank server looks for its cluster in the log engines (`first_engine
 created before every server has the result, but joining does not wait for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -352,6 +350,7 @@ class Bootstrap(Inquiry):
         """Why this server is not part of a cluster yet, or "" if it is."""
         return self._logged_reason if self.consensus.is_blank else ""
 
+    @override
     async def round(self) -> bool:
         # Read this before the questions, so that each server that the joins have found is asked.
         has_tried_joins = self.has_tried_joins.is_set()

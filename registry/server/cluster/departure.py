@@ -1,7 +1,5 @@
 """Lets a server ask for its own removal from the Raft configuration."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

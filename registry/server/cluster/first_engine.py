@@ -4,8 +4,6 @@ A cluster may have migrated since its configuration was written, so servers that
 `log_engine` would start empty while their data is in another engine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -6,8 +6,6 @@ Any gossip member could lie, and a jump wakes every watch, so the leader limits 
 the number of jumps.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from typing import Final

@@ -16,14 +16,13 @@ Only answers from the addresses in the Raft configuration count, because gossip 
 cluster on a log engine has its mark in the engine (`registry.raft.shell.engine.ownership`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import override
 
 from registry.calls.cluster import PeersAnswer
 from registry.errors import LeftOut
@@ -65,6 +64,7 @@ class LeftOutCheck(Inquiry):
     #: Returns once this server has the keys for calls to other servers.
     wait_for_keys: Callable[[], Awaitable[None]]
 
+    @override
     def __post_init__(self) -> None:
         super().__post_init__()
         configuration = self.consensus.configuration
@@ -85,6 +85,7 @@ class LeftOutCheck(Inquiry):
         await self.wait_for_keys()
         await self._repeat_rounds(until=lambda: not self.is_starting)
 
+    @override
     async def round(self) -> bool:
         answers = await self._ask_listed()
         if self.is_starting and any(map(self._was_recovered, answers.values())):

@@ -17,8 +17,6 @@ All servers follow the members, so a new leader knows when each restart began.
 Source: gossip.md, section 12.5.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

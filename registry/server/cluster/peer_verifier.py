@@ -11,8 +11,6 @@ change can cost the cluster its quorum, so the leader checks the claim itself:
   answers, so it asks the leader itself to remove it (`Server.removed`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
@@ -133,7 +131,7 @@ class PeerVerifier:
         try:
             async with asyncio.timeout(ANSWER_S):
                 answer = await self.ask(address)
-        except (RegistryError, TimeoutError):
+        except RegistryError, TimeoutError:
             return True  # its identity was just verified, so do not delay its join
         if is_foreign := is_of_other_side(answer, self.consensus.cluster_id):
             reason = f"{answer.node} has the data of another cluster; see `registry status`"

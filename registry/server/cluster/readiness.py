@@ -5,8 +5,6 @@ voter now (`ask_voters`), and each voter tries to reach the others (`own_readine
 of the leader they need each other. `judge` derives the answer from these reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING

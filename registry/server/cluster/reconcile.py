@@ -20,8 +20,6 @@ The proposals of a deposed leader fail (R-68).
 Source: gossip.md, section 12.5; consensus.md, R-43, R-56, R-65.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -577,7 +575,7 @@ class Reconciler:
                     command = succession_command(member, reader, configuration) or command
                 if command is None or not await self._write(member, command):
                     break
-        except (NotLeader, StorageError):
+        except NotLeader, StorageError:
             raise
         except RegistryError as error:
             logger.warning("could not reconcile a member: member=%s error=%s", member.name, error)

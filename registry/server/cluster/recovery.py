@@ -23,8 +23,6 @@ repeat a recovery that could commit nothing, and all survivors still compute the
 Source: consensus.md, R-59, R-60.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from pathlib import Path

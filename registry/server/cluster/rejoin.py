@@ -17,11 +17,10 @@ never quarantined. In both cases, a server that cannot reach its original stays 
 gossip lists the original as alive.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
+from typing import override
 
 import msgspec
 
@@ -103,6 +102,7 @@ class Rejoin(Inquiry):
         # `Bootstrap` handles a blank server, with the help of `replace_former`.
         await self._repeat_rounds(until=lambda: consensus.is_blank or not consensus.is_quarantined)
 
+    @override
     async def round(self) -> bool:
         consensus = self.consensus
         answers = await self._ask_all()

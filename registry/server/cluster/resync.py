@@ -6,8 +6,6 @@ reported a sync, even a denied sync, or at a time limit. A new leader starts ove
 are only in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

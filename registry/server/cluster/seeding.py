@@ -5,8 +5,6 @@ of voters, and refuse to vote for a server that lacks the state. So the founder 
 sends them a snapshot. Both functions need an empty store on which no driver runs, and sync it.
 """
 
-from __future__ import annotations
-
 import uuid
 from functools import partial
 from typing import IO

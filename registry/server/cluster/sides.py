@@ -1,7 +1,5 @@
 """The two sides of a cluster that a manual recovery has split, and how to keep either (R-60)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import msgspec

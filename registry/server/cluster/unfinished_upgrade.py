@@ -6,8 +6,6 @@ but stops at any command from before the finish (`StateMachine.apply`). If it is
 proposes no command (`registry.server.writing.proposals`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

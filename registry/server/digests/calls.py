@@ -1,7 +1,5 @@
 """The RPC calls with which operators and servers compare the servers' states."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

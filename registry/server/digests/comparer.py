@@ -1,7 +1,5 @@
 """The leader compares the servers' states. Every server stores and reports the results."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -100,7 +98,7 @@ class Comparer:
         try:
             if (raw := self.store.get(_FINDINGS_KEY)) is not None:
                 self._known = msgspec.msgpack.decode(raw, type=Findings)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             logger.warning("the stored result of the last comparison is damaged; ignoring it")
         self._run: _Run | None = None
         self._is_requested = asyncio.Event()

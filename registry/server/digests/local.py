@@ -1,7 +1,5 @@
 """Computes the digests of this server's state at the log entry that marks a comparison."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass, field

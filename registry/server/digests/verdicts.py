@@ -5,8 +5,6 @@ answering servers is not enough, because a minority may share the same fault. A 
 not be compared keeps its earlier finding.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final, Literal

@@ -8,8 +8,6 @@ Gossip messages can be forged, however. So while a connection to a server is ope
 the same, whatever gossip says.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 

@@ -4,13 +4,8 @@ Most answers come within milliseconds, and a timer costs as much as the rest of 
 their timers together, a moment later, if they still wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 #: A call gets its timer only if it still waits after this time. So this is the shortest timeout.
 _TIMERS_AFTER_S = 0.1
@@ -26,7 +21,7 @@ class CallTimeouts:
         self._untimed: dict[asyncio.Timeout, float] = {}
         self._are_timers_due = False
 
-    async def wait(self, server: str, answer: Awaitable[T], limit_s: float) -> T:
+    async def wait[T](self, server: str, answer: Awaitable[T], limit_s: float) -> T:
         """Return the answer of `server`. After `limit_s`, cancel it and raise `TimeoutError`."""
         loop = asyncio.get_running_loop()
         if not self._are_timers_due:

@@ -1,7 +1,5 @@
 """Checks that a call arrives over a trusted connection, for calls where a token is not enough."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.calls.base import WITH_TOKEN, Call, LeaderCall, TokenEnvelope, decode

@@ -4,8 +4,6 @@ The server sees the whole agent as one caller. So the agent must stay within wha
 one caller: otherwise the server would refuse the calls of all its clients, and its own too.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from typing import Final

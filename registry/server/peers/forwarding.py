@@ -12,13 +12,10 @@ leader is known, requests at the old one end after a short grace period. In that
 leader that is still running can report the outcome itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 
@@ -39,8 +36,6 @@ from registry.runtime.shares import CallBudget
 from registry.server.consensus import Consensus
 from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.fair_calls import FairTarget
-
-T = TypeVar("T")
 
 #: How long an old leader may still answer once a new one is known.
 MOVED_GRACE_S = 0.5
@@ -70,7 +65,7 @@ class Hold:
         self._error = error
         self._left_s = seconds * (1 - rng.uniform(0, _JITTER))
 
-    async def spend(self, work: Awaitable[T], *, at_most_s: float | None = None) -> T | None:
+    async def spend[T](self, work: Awaitable[T], *, at_most_s: float | None = None) -> T | None:
         """Wait for `work`, but not longer than the remaining budget or `at_most_s`.
 
         Returns None if `work` took longer than `at_most_s`. Raises `NoLeader` when the budget is
@@ -117,7 +112,7 @@ class Forwarding:
         """Return at the next `leader_changed`."""
         await self._changed.wait()
 
-    async def to_leader(
+    async def to_leader[T](
         self,
         call: LeaderCall[T],
         answer: Callable[[], Awaitable[T]],
@@ -156,7 +151,7 @@ class Forwarding:
                     forwarded = msgspec.structs.replace(call, hop=1)
                     sent = forwarded.send(with_token(FairTarget(connection, self._calls), token))
                     return await self._timeouts.wait(leader, sent, limit_s)
-            except (NotLeader, Unreachable):
+            except NotLeader, Unreachable:
                 refusal = None  # nothing was executed
             except TEMPORARY_REFUSALS as error:
                 refusal = error

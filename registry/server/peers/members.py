@@ -4,8 +4,6 @@ A member describes itself in its tags (`registry.membership.agent_tags`). A serv
 tags is not treated as a server (gossip.md, section 12.2).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol
 

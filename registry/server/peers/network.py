@@ -1,7 +1,5 @@
 """The network of one server: the RPC listener and the connections to other servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -16,8 +16,6 @@ to the acceptor that it dialled, so a server that was dialled by mistake cannot 
 elsewhere. A copy of X's disk also sends X's id, and is refused as long as X itself answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

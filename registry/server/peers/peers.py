@@ -1,19 +1,15 @@
 """Calls to particular servers of this datacenter: to one, or to several at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.calls.base import Call, validate_receiver, with_token
 from registry.errors import RegistryError, TimedOut, Unreachable
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.server.peers.addresses import AddressBook
-
-T = TypeVar("T")
 
 
 class Peers:
@@ -26,7 +22,7 @@ class Peers:
         self.address_of = addresses.address_of
         self.addresses_of = addresses.addresses_of
 
-    async def ask_each(
+    async def ask_each[T](
         self,
         server_ids: Iterable[str],
         call: Call[T],
@@ -51,7 +47,7 @@ class Peers:
         ids = list(server_ids)
         return dict(zip(ids, await asyncio.gather(*map(answer_of, ids)), strict=True))
 
-    async def ask(self, server_id: str, call: Call[T], *, limit_s: float, token: str = "") -> T:
+    async def ask[T](self, server_id: str, call: Call[T], *, limit_s: float, token: str = "") -> T:
         """Return the answer of another server. Raises `RegistryError`, also for the time limit.
 
         It dials at once, even after a recent failure. If another server now has the address, the
@@ -82,16 +78,16 @@ class Peers:
         except TimeoutError:
             raise TimedOut(f"no answer within {limit_s:g} s") from None
 
-    async def ask_at(self, address: str, call: Call[T]) -> T:
+    async def ask_at[T](self, address: str, call: Call[T]) -> T:
         """Return the answer of the server at an address, whichever id it has."""
         return await _send(await self._pool.connect(address), call, "")
 
-    async def probe(self, address: str, call: Call[T]) -> T:
+    async def probe[T](self, address: str, call: Call[T]) -> T:
         """Like `ask_at`, but ignores the backoff after an earlier failure to connect."""
         self._pool.revive(address)
         return await self.ask_at(address, call)
 
 
-async def _send(connection: Connection, call: Call[T], token: str) -> T:
+async def _send[T](connection: Connection, call: Call[T], token: str) -> T:
     validate_receiver(connection.peer, call.need)
     return await call.send(with_token(connection, token))

@@ -14,8 +14,6 @@ unreachable. Messages are accepted only from callers whose identity was checked
 (`peer_authenticator`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Cursors over long results, which another agent fetches part by part."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter, deque

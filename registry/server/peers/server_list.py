@@ -1,7 +1,5 @@
 """Chooses one of several equal servers, and keeps it until it fails."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Each cache hit passes the checks of a read: `Reads.may_answer`, and the token.
 If a check fails here, the request runs as an ordinary read, which waits, forwards or refuses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

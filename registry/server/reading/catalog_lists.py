@@ -1,10 +1,8 @@
 """A server's caches of the lists over the whole catalog: nodes, checks by state, and services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -27,14 +25,17 @@ _decode_tags = msgspec.msgpack.Decoder(list[_Tags]).decode
 class _RecordsByNode(PagedCache):
     """A list of stored records in the order of their nodes."""
 
+    @override
     def covers(self, query: ListNodes | ChecksInState, permissions: Permissions) -> bool:
         return not query.near
 
+    @override
     def rows(
         self, query: ListNodes | ChecksInState, reader: LongReader, name: str | None
     ) -> Iterable[NamedRow]:
         return query.stored_rows(reader, name)
 
+    @override
     def select(
         self,
         query: ListNodes | ChecksInState,
@@ -56,6 +57,7 @@ class _RecordsByNode(PagedCache):
                 is_whole = is_whole and not any(each.shows_credentials for each in chosen)
             yield [page] if is_whole else list(map(CachedPage, encode_pages(chosen)))
 
+    @override
     def answer(
         self, query: ListNodes | ChecksInState, reader: LongReader, selected: list[list[CachedPage]]
     ) -> tuple[int, SharedPages]:
@@ -75,6 +77,7 @@ class CheckLists(_RecordsByNode):
     kind = ChecksInState
     followed = (node_checks_topic(""),)
 
+    @override
     def list_name(self, query: ChecksInState) -> str:
         return query.state
 
@@ -88,13 +91,16 @@ class ServiceList(PagedCache):
     kind = ListServices
     followed = (instances_topic(""),)
 
+    @override
     def covers(self, query: ListServices, permissions: Permissions) -> bool:
         return not query.node_meta
 
+    @override
     def rows(self, query: ListServices, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
         services = groupby(tagged_instances(reader, name), lambda each: fold(each.name))
         return ((folded, _encode(merged_tags(instances))) for folded, instances in services)
 
+    @override
     def select(
         self,
         query: ListServices,
@@ -109,6 +115,7 @@ class ServiceList(PagedCache):
                 tags |= row if reads_all else query.visible(permissions, row)
             yield tags
 
+    @override
     def answer(
         self, query: ListServices, reader: LongReader, selected: list[_Tags]
     ) -> tuple[int, _Tags]:

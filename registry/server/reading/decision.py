@@ -4,8 +4,6 @@
 On an ordinary day, that is the first step.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Container
 

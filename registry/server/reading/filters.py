@@ -11,8 +11,6 @@ A selector that passes through a list of objects matches if any of them matches.
 key, `==`, `in` and `is not empty` are false, and all others are true, even `matches`, as in Consul.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

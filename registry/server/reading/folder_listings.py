@@ -5,11 +5,9 @@ helps to find. Then no entry has to be decoded, and with a separator, one key of
 enough. This module stores nothing.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from registry.acl.permissions import Permissions
 from registry.server.long_reads import FirstSlice, TakesLong, answer_listing
@@ -28,9 +26,11 @@ class FolderListings(QueryCache):
         self._machine = machine
         self._reader = FirstSlice(machine.reader)
 
+    @override
     def covers(self, query: KvKeys, permissions: Permissions) -> bool:
         return bool(query.prefix)
 
+    @override
     async def find(self, query: KvKeys, permissions: Permissions) -> tuple[int, Any]:
         highest: int | None = None
 

@@ -14,14 +14,12 @@ Measured CPU time of a read of health over HTTP after one change, client include
 0.7 for 100 instances, and 0.7 ms instead of 3.5 for 500. It saves nothing for three instances.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
 from operator import attrgetter, itemgetter
-from typing import Any, Final
+from typing import Any, Final, override
 
 import msgspec
 
@@ -206,12 +204,15 @@ class ListCache(QueryCache):
         return self._lists.size
 
     @property
+    @override
     def kinds(self) -> tuple[type[Query], ...]:
         return tuple(_PARTS)
 
+    @override
     def covers(self, query: Query, permissions: Permissions) -> bool:
         return not (isinstance(query, KvList) and permissions.hides_all("key", query.prefix))
 
+    @override
     async def find(self, query: _CachedQuery, permissions: Permissions) -> tuple[int, Any] | None:
         """Answer with the cached rows, or return None. Raises `TakesLong` if they are outdated."""
         if (part := _PARTS[type(query)](query)) is None:

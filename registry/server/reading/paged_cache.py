@@ -9,8 +9,6 @@ A version of a list never changes. Each read makes the version of its own moment
 one. It starts on the event loop, and continues in the background if needed (`long_reads`).
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from bisect import bisect_left
 from collections import defaultdict
@@ -19,7 +17,7 @@ from contextlib import suppress
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, override
 
 import msgspec
 
@@ -144,6 +142,7 @@ class PagedCache(QueryCache):
         It may run in a thread.
         """
 
+    @override
     async def find(self, query: Any, permissions: Permissions) -> tuple[int, Any]:
         """Like `Query.run_as`, on the state at the moment of this call."""
         machine = self._machine

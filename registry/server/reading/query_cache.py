@@ -1,7 +1,5 @@
 """`QueryCache`: answers one type of query faster than its `run`, from data in a server's memory."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 

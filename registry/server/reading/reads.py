@@ -4,15 +4,13 @@
 each change of the query's topics. There is no polling: a sleeping read is one waiter in the hub.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -64,8 +62,6 @@ from registry.values.consul_report import HANDOVER_KEY
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes import limits
 
-T = TypeVar("T")
-
 #: Wait of a blocking read whose index is ahead of the cluster, as after a loss of data. An
 #: immediate answer would put a client that keeps its index into a tight loop.
 RESET_WAIT_S = 0.6
@@ -109,7 +105,7 @@ async def _from_cache(
 
 
 @dataclass(slots=True)
-class _BlockingRead(Generic[T]):
+class _BlockingRead[T]:
     """What a blocking read keeps between the runs of its query. Times are the event loop's."""
 
     query: Query[T]
@@ -168,7 +164,7 @@ class Reads:
         self._has_own_checks = has_own_checks
         self._completeness = completeness
 
-    def read(
+    def read[T](
         self, query: Query[T], options: ReadOptions, token: str = ""
     ) -> Coroutine[Any, Any, ReadResult[T]]:
         """Answer `query`; with `options.min_index`, sleep until the index passes `known_index`.
@@ -186,7 +182,7 @@ class Reads:
         answer = self._read_blocking if options.min_index else self._answer
         return answer(query, options, token)
 
-    async def _read_blocking(
+    async def _read_blocking[T](
         self, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T]:
         """Run the query after each change of its topics, until there is a result to return."""
@@ -205,7 +201,7 @@ class Reads:
                 if read.further_topics == awaited:
                     await self._sleep(read, waiter)
 
-    def _begin_blocking(
+    def _begin_blocking[T](
         self, query: Query[T], options: ReadOptions, token: str
     ) -> _BlockingRead[T]:
         # Also wake when leadership changes, because a deposed leader that is cut off sees no more
@@ -217,7 +213,7 @@ class Reads:
             query, options, token, now_s, deadline_s, self._machine.generation, role
         )
 
-    async def _answer_blocking(self, read: _BlockingRead[T]) -> ReadResult[T]:
+    async def _answer_blocking[T](self, read: _BlockingRead[T]) -> ReadResult[T]:
         """Run the query of a blocking read once."""
         is_shared = read.has_slept and read.options.takes_pages
         answer = self._answer_coalesced if is_shared else self._answer
@@ -227,7 +223,7 @@ class Reads:
             read.deadline_s = min(read.deadline_s, read.ran_s + RESET_WAIT_S)
         return result
 
-    def _ends_wait(self, read: _BlockingRead[T], result: ReadResult[T]) -> bool:
+    def _ends_wait[T](self, read: _BlockingRead[T], result: ReadResult[T]) -> bool:
         """Whether the result is news for the client, or the wait is over for another reason."""
         is_newer = result.index > known_index(result, read.options.min_index)
         if is_newer and self._access is not None and not (read.has_slept or result.value):
@@ -269,7 +265,7 @@ class Reads:
             if not (await self._answer(query, options, token)).value:
                 raise  # allowed only if the long name exists, as after importing Consul's snapshot
 
-    async def _sleep(self, read: _BlockingRead[T], data: Waiter) -> None:
+    async def _sleep[T](self, read: _BlockingRead[T], data: Waiter) -> None:
         """Wait for a change of the topics, or for the deadline. A costly query pauses first."""
         wakes_s = min(read.deadline_s, self._lag_limit(read.options, read.began_s + LAG_S))
         now_s = _now_s()
@@ -305,7 +301,7 @@ class Reads:
                 await is_set_within(either.event, left_s)
                 await access.prepare_read(query, token)
 
-    async def _answer_coalesced(
+    async def _answer_coalesced[T](
         self, query: Query[T], options: ReadOptions, token: str
     ) -> ReadResult[T]:
         """Run the query once for all readers that one change has woken, such as many agents."""
@@ -315,14 +311,14 @@ class Reads:
             return replace(result, value=result.value.copy())
         return result
 
-    async def read_as(
+    async def read_as[T](
         self, query: Query[T], resolved: ResolvedToken | None, token: str
     ) -> ReadResult[T]:
         """A stale read with permissions that the caller has checked. Secrets stay encrypted."""
         assert (resolved is None) == (self._access is None), "access control needs permissions"
         return await self._answer(query, _FOR_VIEWS, token, resolved)
 
-    async def _answer(
+    async def _answer[T](
         self, query: Query[T], options: ReadOptions, token: str, given: ResolvedToken | None = None
     ) -> ReadResult[T]:
         """Do what `decide` says, then run the query. `given` spares the check of the token."""
@@ -391,7 +387,7 @@ class Reads:
                 await self._wait_until_complete()
         return None
 
-    async def _result(
+    async def _result[T](
         self,
         query: Query[T],
         options: ReadOptions,
@@ -426,7 +422,7 @@ class Reads:
             filtered=hidden,
         )
 
-    async def _run(
+    async def _run[T](
         self,
         query: Query[T],
         options: ReadOptions,

@@ -1,10 +1,8 @@
 """Reads on a server outside the primary datacenter, which may lack a token or a new policy."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 from msgspec.structs import replace
@@ -18,8 +16,6 @@ from registry.state.acl.grants import Grant, ResolveToken
 from registry.state.acl.tables import AclQuery
 from registry.state.base import Query, ReadOptions, ReadResult
 
-T = TypeVar("T")
-
 
 class SecondaryReads(msgspec.Struct, frozen=True):
     """The `registry.server.routing.LocalReads` that falls back on the primary datacenter."""
@@ -29,7 +25,7 @@ class SecondaryReads(msgspec.Struct, frozen=True):
     grants: PrimaryGrants
     primary: RemoteBackend
 
-    async def read(self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
+    async def read[T](self, query: Query[T], options: ReadOptions, token: str) -> ReadResult[T]:
         """Like `Reads.read`, but the primary answers about tokens that this server lacks."""
         if isinstance(query, ResolveToken):
             await self.reads.read_barrier(options)
@@ -43,7 +39,7 @@ class SecondaryReads(msgspec.Struct, frozen=True):
             return await self._with_new_object(result, query, token)
         return result
 
-    async def _with_new_object(
+    async def _with_new_object[T](
         self, missing: ReadResult[T], query: AclQuery[T], token: str
     ) -> ReadResult[T]:
         """Ask the primary for a missing object: it may be too new to have been replicated."""

@@ -1,8 +1,6 @@
 """The calls that ask which secrets keys are needed, and which servers have them."""
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -25,6 +23,7 @@ class NeededKey(msgspec.Struct):
     #: Some data keys wrapped with this key. A server that can unwrap them has the key.
     samples: list[bytes] = []
 
+    @override
     def __str__(self) -> str:
         counts = ", ".join(f"{name}: {count}" for name, count in self.secrets.items())
         return f"{self.fingerprint} ({counts})"
@@ -69,12 +68,14 @@ class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
 
     of_snapshot: list[NeededKey] | None = None
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.of_snapshot is None:
             permissions.validate("operator", "", "read")
         else:
             permissions.validate("acl", "", "write")
 
+    @override
     def visible(self, permissions: Permissions, value: KeyReport) -> KeyReport:
         needed = [msgspec.structs.replace(each, samples=[]) for each in value.needed]
         return KeyReport(needed, value.servers)

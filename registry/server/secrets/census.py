@@ -3,8 +3,6 @@
 Each ciphertext has the fingerprint of its key, so the answer is read from the rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable
@@ -70,7 +68,7 @@ class KeyCensus:
             try:
                 if sealed := table.sealed(value):
                     self._count_secret(table, row, sealed)
-            except (msgspec.MsgspecError, UnicodeDecodeError):
+            except msgspec.MsgspecError, UnicodeDecodeError:
                 continue  # no key can decrypt a damaged value
 
     def _count_secret(self, table: SecretRows, row: bytes, sealed: bytes) -> None:

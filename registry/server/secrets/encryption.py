@@ -5,8 +5,6 @@ called once per data key, not once per value. The name of the secret is the asso
 encrypted value that is copied to another name cannot be decrypted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Iterable, Sequence

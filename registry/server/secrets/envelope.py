@@ -1,7 +1,5 @@
 """The stored form of a secret."""
 
-from __future__ import annotations
-
 import msgspec
 
 from registry.server.secrets.key_file import ID_BYTES

@@ -1,7 +1,5 @@
 """Holds the keys of one server, and decrypts or hides the secrets in the result of a read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Each line of the file is a key as `registry keygen` prints it. The first key wra
 unwrap. A wrapped key starts with the id of its key, so that an error can name the missing key.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.errors import SecretUnavailable

@@ -1,7 +1,5 @@
 """The self-checks of secrets keys."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from registry.server.secrets.trials import KeyTrials

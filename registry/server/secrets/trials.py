@@ -1,7 +1,5 @@
 """Asks servers whether they can decrypt the stored secrets, as before a promotion or a restore."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ The server remembers only the digest of each subscriber's result. So a slow subs
 memory: it gets the steps that it has missed, or the whole result if they are forgotten.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ the subscription. Both raise `NotFound` if the subscription has ended. An agent 
 kind open at most.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -7,8 +7,6 @@ Audiences that see the same rows share their memory (a *variant*). They never sh
 because an earlier result may have had rows that only one audience may see.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -3,8 +3,6 @@
 The rows of a list are its items, and those of a dictionary its pairs. Any other value is one row.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import typing

@@ -4,13 +4,11 @@ Nothing is queued for an agent. A change only marks its views as due, and their 
 when the agent asks for them, with the permissions that the tokens have at that moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import batched, chain
 from typing import Final
 
 from registry.errors import (
@@ -513,10 +511,9 @@ class Subscriptions:
         so that a slow primary does not delay the reaction to local ACL changes."""
         while True:
             await asyncio.sleep(access.recheck_s)
-            tokens = list(self.by_token)
-            for at in range(0, len(tokens), _LOOKUPS_MAX):
+            for tokens in batched(list(self.by_token), _LOOKUPS_MAX, strict=False):
                 async with task_group() as group:
-                    for token in tokens[at : at + _LOOKUPS_MAX]:
+                    for token in tokens:
                         group.create_task(self._look_up_token(access, token))
 
     async def _look_up_token(self, access: Authorizer, token: str) -> None:

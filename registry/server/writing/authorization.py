@@ -3,8 +3,6 @@
 Only the leader decides, because only its state is certainly current.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Any
 

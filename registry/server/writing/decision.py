@@ -4,8 +4,6 @@
 refuse the command. Most commands need no step.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

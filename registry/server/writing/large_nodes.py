@@ -8,8 +8,6 @@ leadership is lost in between, the caller gets an error and repeats the command 
 The parts cannot be undone, so a command that may be refused is never split.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Keeps a command out of the log until the state and all servers have its feature level."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.errors import ServerTooOld, UpgradeOpen

@@ -1,7 +1,5 @@
 """Refuses writes that depend on a feature that is disabled on this server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import NoReturn

@@ -4,8 +4,6 @@ The leader registers a node shortly after the first election, or after its agent
 program that starts at that moment may ask for a session before the node exists.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

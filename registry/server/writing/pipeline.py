@@ -1,10 +1,8 @@
 """The pipeline through which the leader passes each write of a client. `write_steps` lists it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from registry.errors import NotLeader
 from registry.server.consensus import Consensus
@@ -23,8 +21,6 @@ from registry.state.base import Command, Refused
 from registry.state.kv import KeyCommand
 from registry.state.machine import SCHEMA
 from registry.state.sessions import SessionCreate, SessionRenew
-
-T = TypeVar("T")
 
 _NO_DRY_RUN: Final = Refused("only plain writes and transactions have a dry run", "bad-request")
 
@@ -76,7 +72,7 @@ class WritePipeline:
         self._last = last
         self._chains: dict[type[Command], Proceed] = {}
 
-    def write(self, command: Command[T], token: str) -> Awaitable[T | Refused]:
+    def write[T](self, command: Command[T], token: str) -> Awaitable[T | Refused]:
         """Return the result of the command. Raises `NotLeader` unless this server leads."""
         if not self._consensus.is_leader:
             raise NotLeader(self._consensus.leader_id)

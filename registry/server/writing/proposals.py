@@ -4,13 +4,11 @@ No token is checked here. Leader tasks use a `Proposer` directly. The writes of 
 after all steps (`registry.server.writing.pipeline`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from registry.errors import NoLeader, ServersFrozen
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
@@ -40,8 +38,6 @@ from registry.state.machine import StateMachine, encode_command
 from registry.state.txn import Txn, TxnOutcome
 from registry.values.fields.levels import Need
 from registry.values.reporting.recorder import Recorder
-
-T = TypeVar("T")
 
 #: Receives a stamped command at the moment it is submitted, and the future of its result.
 Observer = Callable[[Any, asyncio.Future[Any]], None]
@@ -80,7 +76,7 @@ class Proposer:
         for kind in kinds:
             self._observers.setdefault(kind, []).append(observer)
 
-    async def propose(self, command: Command[T], checked: set[str] | None = None) -> T | Refused:
+    async def propose[T](self, command: Command[T], checked: set[str] | None = None) -> T | Refused:
         """Propose once, as the leader; raises `NotLeader` on other servers.
 
         `checked` are the permissions that were verified for the command (see `Rechecked`).
@@ -166,12 +162,12 @@ class Proposer:
             await self.require_level(write.command, need)
         return await proceed(write)
 
-    async def _dry_run(self, command: Command[T]) -> T | Refused:
+    async def _dry_run[T](self, command: Command[T]) -> T | Refused:
         """Apply a write to a copy of the state. Returns its refusal, or `WOULD_SUCCEED`."""
         result, _ = await self._apply_to_copy(command)
         return result if _is_refusal(result) else WOULD_SUCCEED
 
-    async def _apply_to_copy(self, command: Command[T]) -> tuple[T | Refused, bool]:
+    async def _apply_to_copy[T](self, command: Command[T]) -> tuple[T | Refused, bool]:
         """Return the result that a command would have now, and whether it would change a record."""
         await self.require_level(command, needed_level(command))
         command = command.stamped(await self._clock.now_ms())
@@ -193,7 +189,7 @@ class Proposer:
         validate_node_work(command, self._machine.reader)
         return data
 
-    def _submit(self, command: Command[T], data: bytes, weight: int) -> Awaitable[T | Refused]:
+    def _submit[T](self, command: Command[T], data: bytes, weight: int) -> Awaitable[T | Refused]:
         if weight > _NODE_WEIGHT:  # its nodes may have grown while it waited for the budget
             validate_node_work(command, self._machine.reader)
         applied = self._consensus.submit(data)

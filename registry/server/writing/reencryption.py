@@ -1,7 +1,5 @@
 """The leader's step for `Reencrypt`: it finds the next secrets, and makes their new ciphertexts."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from functools import partial

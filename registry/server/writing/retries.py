@@ -1,7 +1,5 @@
 """The step that retries a write if a concurrent write has invalidated its permission check."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

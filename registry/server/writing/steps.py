@@ -4,10 +4,8 @@ Steps nest like middleware: each step calls the next. So a step can refuse the w
 wait, hold a lock until the write is applied, or change the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -16,8 +14,6 @@ from registry.acl.filtering import tenant_of
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.base import Command, Refused
 from registry.state.kv import KeyWrite
-
-C = TypeVar("C", bound=Command)
 
 
 class Write(msgspec.Struct, frozen=True):
@@ -62,7 +58,7 @@ class WriteStep(msgspec.Struct, frozen=True):
     run: Callable[[Write, Proceed], Awaitable[Any]]
 
 
-def preparation(
+def preparation[C: Command](
     name: str, kind: type[C], prepare: Callable[[C], Awaitable[Command | Refused]]
 ) -> WriteStep:
     """Return a step that transforms the command with `prepare`, which may also refuse it."""

@@ -5,8 +5,6 @@ other exception is a failure of the plugin, and the validator's `on_failure` dec
 this is replicated: the log contains only the accepted writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
 

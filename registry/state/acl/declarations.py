@@ -7,8 +7,6 @@
 `registry.state.catalog.permissions` has the rules for nodes, services and checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,11 +1,9 @@
 """Collects a token's rule texts in a `Grant`, and turns a grant into permissions."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from functools import cache, partial
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, override
 
 import msgspec
 from msgspec.structs import replace
@@ -108,9 +106,11 @@ class ResolveToken(AclQuery[Grant | None], tag="acl-resolve", frozen=True):
 
     secret: str
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Allow every caller: knowing a token's secret is enough to look it up."""
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Grant | None]:
         return acl_index(reader), grant_of(reader, self.secret)
 
@@ -143,12 +143,15 @@ class OutdatedGrants(AclQuery[list[int]], tag="acl-outdated", frozen=True):
     #: For each token, its accessor id and the result of `proof_of`.
     proofs: Annotated[tuple[tuple[str, bytes], ...], msgspec.Meta(max_length=PROOFS_MAX)]
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Allow every caller. Without a token's secret, the answer is always "outdated"."""
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (POLICIES.topic, ROLES.topic, *(accessor_topic(each) for each, _ in self.proofs))
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[int]]:
         current = cache(partial(_proofs_now, reader))  # cached, as the query may repeat a token
         outdated = [at for at, (it, proof) in enumerate(self.proofs) if proof not in current(it)]

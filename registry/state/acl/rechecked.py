@@ -9,10 +9,8 @@ others by the time it is applied, `apply` refuses it and the leader checks it ag
 `authorize` part of `apply`: changing it needs a new command tag.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Any, Final, Union, cast
+from typing import Any, Final, Union, cast, override
 
 import msgspec
 
@@ -46,6 +44,7 @@ class CheckedPermissions(Permissions):
         return "write" in self._accesses or "write-tree" in self._accesses
 
     @property
+    @override
     def enforced(self) -> Permissions:
         if (permissions := self._permissions.enforced) is self._permissions:
             return self
@@ -54,6 +53,7 @@ class CheckedPermissions(Permissions):
         checked._accesses = self._accesses
         return checked
 
+    @override
     def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         if not self._permissions.allows(resource, name, access):
             return False
@@ -62,18 +62,23 @@ class CheckedPermissions(Permissions):
             self.writes.add(f"{resource}:{name!s}")
         return True
 
+    @override
     def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:
         return self._permissions.allows_all(resource, access, prefix)
 
+    @override
     def hides_some(self, resource: Resource, prefix: bytes = b"") -> bool:
         return self._permissions.hides_some(resource, prefix)
 
+    @override
     def hides_all(self, resource: Resource, prefix: bytes = b"") -> bool:
         return self._permissions.hides_all(resource, prefix)
 
+    @override
     def would_allow(self, resource: Resource, name: str | bytes, access: Access) -> bool:
         return self._permissions.would_allow(resource, name, access)
 
+    @override
     def explain(self, permission: Permission) -> Decision:
         return self._permissions.explain(permission)
 
@@ -85,6 +90,7 @@ class _LoggedPermissions(Permissions):
         super().__init__()
         self._writes = frozenset(writes)
 
+    @override
     def _decide(self, resource: Resource, name: str | bytes, access: Access) -> tuple[bool, None]:
         return resource == "key" or f"{resource}:{name!s}" in self._writes, None
 
@@ -120,6 +126,7 @@ class Rechecked(Command[int | str | TxnOutcome], tag="rechecked", frozen=True, k
         )
         return cast("type[Command]", kind)
 
+    @override
     def apply(self, tx: Transaction) -> int | str | TxnOutcome | Refused:
         try:
             self.command.authorize(_LoggedPermissions(self.writes), tx)

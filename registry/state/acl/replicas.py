@@ -4,10 +4,8 @@
 the secondary datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import Literal
+from typing import Literal, override
 
 import msgspec
 
@@ -58,9 +56,11 @@ class ListAclVersions(
 
     is_rate_limited = False
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "write" if self.with_tokens else "read")
 
+    @override
     def rows(self, reader: Reader) -> Generator[AclVersion, None, int]:
         for policy in POLICIES.scan(reader):
             yield AclVersion("policy", policy.id, content_hash(policy))
@@ -85,9 +85,11 @@ class GetReplicas(AclQuery[Replicas], tag="acl-replicas", frozen=True, kw_only=T
 
     is_rate_limited = False
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "write" if self.kind == "token" else "read")
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Replicas]:
         index = acl_index(reader)
         ids = dict.fromkeys(self.ids)
@@ -108,6 +110,7 @@ class StoreReplicas(InternalAclCommand[None], tag="acl-replicas-store", frozen=T
 
     has_size_limits = False
 
+    @override
     def apply(self, tx: Transaction) -> None:
         # Forbid a bootstrap here. Otherwise a server that is later started without
         # `primary_datacenter` would act as the primary and allow one.
@@ -131,6 +134,7 @@ class DropReplicas(InternalAclCommand[None], tag="acl-replicas-drop", frozen=Tru
 
     has_size_limits = False
 
+    @override
     def apply(self, tx: Transaction) -> None:
         remove = {"policy": POLICIES.remove, "role": ROLES.remove, "token": remove_token}[self.kind]
         for each in self.ids:

@@ -1,8 +1,6 @@
 """The first objects of a cluster: two policies, the anonymous token and a management token."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 from msgspec.structs import replace
 
@@ -107,6 +105,7 @@ class SetUpAcl(
         secrets = (ANONYMOUS_SECRET, self.master_secret)
         return any(token_with_secret(reader, secret) is None for secret in secrets if secret)
 
+    @override
     def apply(self, tx: Transaction) -> None:
         if POLICIES.get(tx, READ_ONLY_POLICY_ID) is None:
             POLICIES.save(tx, _MANAGEMENT)

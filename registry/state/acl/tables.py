@@ -11,11 +11,9 @@ Row keys have ids and names in lower case. They never contain a secret, so error
 timing of lookups cannot leak secrets. The change journal does not record these tables.
 """
 
-from __future__ import annotations
-
 import hashlib
 import uuid
-from typing import ClassVar, Final, Generic, Self, TypeVar
+from typing import ClassVar, Final, Self, override
 
 import msgspec
 from msgspec.structs import replace
@@ -25,7 +23,7 @@ from registry.characters import SPACES, fold
 from registry.enums import EventAction
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import unfiltered
-from registry.state.base import Command, Event, Query, T_co, Transaction, max_index
+from registry.state.base import Command, Event, Query, Transaction, max_index
 from registry.state.level import state_level
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
@@ -52,12 +50,11 @@ RULES_INDEX: Final = "acl-rules"
 TOKENS_INDEX: Final = "acl-tokens"
 _LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
 
-_Named = TypeVar("_Named", bound=Policy | AclRole)
 
-
-class AclCommand(Command[T_co], frozen=True, kw_only=True):
+class AclCommand[T = object](Command[T], frozen=True, kw_only=True):
     """Base class of the commands that change ACLs. They need `acl:write`."""
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "write")
 
@@ -73,19 +70,21 @@ class AclCommand(Command[T_co], frozen=True, kw_only=True):
         return False
 
 
-class GlobalCommand(AclCommand[T_co], frozen=True, kw_only=True):
+class GlobalCommand[T = object](AclCommand[T], frozen=True, kw_only=True):
     """An ACL change that secondary datacenters forward to the primary."""
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         return True
 
 
-class TokenMaker(AclCommand[T_co], frozen=True, kw_only=True):
+class TokenMaker[T = object](AclCommand[T], frozen=True, kw_only=True):
     """A command that may create a token. The leader chooses the ids."""
 
     new_accessor: str = ""
     new_secret: str = ""
 
+    @override
     def stamped(self, now_ms: int) -> Self:
         accessor = str(uuid.uuid4())
         secret = str(uuid.uuid4())
@@ -98,14 +97,15 @@ class TokenMaker(AclCommand[T_co], frozen=True, kw_only=True):
         return replace(token, accessor_id=accessor, secret_id=secret, created_ms=self.now_ms)
 
 
-class InternalAclCommand(AclCommand[T_co], frozen=True, kw_only=True):
+class InternalAclCommand[T = object](AclCommand[T], frozen=True, kw_only=True):
     """A command that only the leader itself proposes. No token allows it."""
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         raise PermissionDenied
 
 
-class AclQuery(Query[T_co], frozen=True, kw_only=True):
+class AclQuery[T = object](Query[T], frozen=True, kw_only=True):
     """Base class of the queries that read ACLs. They need `acl:read`."""
 
     waits_for: ClassVar[tuple[Topic, ...]] = (PERMISSIONS_TOPIC,)
@@ -116,6 +116,7 @@ class AclQuery(Query[T_co], frozen=True, kw_only=True):
     #: have the object, it asks the primary.
     finds_replica: ClassVar[bool] = False
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "read")
 
@@ -138,12 +139,12 @@ class _Pointer(msgspec.Struct, frozen=True, array_like=True):
     id: str
 
 
-class NamedTable(Table[_Named], Generic[_Named]):
+class NamedTable[Named: Policy | AclRole](Table[Named]):
     """Policies or roles, by id and by name."""
 
     __slots__ = ("names", "noun", "topic")
 
-    def __init__(self, name: str, record: type[_Named], noun: str, snapshot_type: str) -> None:
+    def __init__(self, name: str, record: type[Named], noun: str, snapshot_type: str) -> None:
         super().__init__(name, record, snapshot_type)
         self.names = Table(f"{name}-names", _Pointer)
         self.noun = noun
@@ -159,15 +160,15 @@ class NamedTable(Table[_Named], Generic[_Named]):
             (self.noun, "link", fold(link.id)) if link.id else self.topic_of(link) for link in links
         )
 
-    def named(self, reader: Reader, name: str) -> _Named | None:
+    def named(self, reader: Reader, name: str) -> Named | None:
         pointer = self.names.get(reader, fold(name))
         return None if pointer is None else self.get(reader, pointer.id)
 
-    def find(self, reader: Reader, link: AclLink) -> _Named | None:
+    def find(self, reader: Reader, link: AclLink) -> Named | None:
         """The record with the link's id, or with its name if the link has no id."""
         return self.get(reader, fold(link.id)) if link.id else self.named(reader, link.name)
 
-    def linked(self, reader: Reader, links: tuple[AclLink, ...]) -> list[_Named]:
+    def linked(self, reader: Reader, links: tuple[AclLink, ...]) -> list[Named]:
         """Return the existing policies or roles that `links` refer to, without duplicates."""
         found = (self.find(reader, link) for link in links)
         return list({each.id: each for each in found if each is not None}.values())
@@ -176,7 +177,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
         """Return the links with ids and current names, omitting links to deleted records."""
         return tuple(AclLink(each.id, each.name) for each in self.linked(reader, links))
 
-    def save(self, tx: Transaction, record: _Named) -> _Named:
+    def save(self, tx: Transaction, record: Named) -> Named:
         known = self._take(tx, record.id)
         record = tx.with_indexes(record, known)
         self.put(tx, record, record.id)
@@ -187,14 +188,14 @@ class NamedTable(Table[_Named], Generic[_Named]):
             tx.touch(*self.link_topics((AclLink(record.id),)), LINKS_TOPIC)
         return record
 
-    def remove(self, tx: Transaction, record_id: str) -> _Named | None:
+    def remove(self, tx: Transaction, record_id: str) -> Named | None:
         """Delete a record and return it. Links to it stay stored, but are never shown or used."""
         if (known := self._take(tx, record_id)) is not None:
             tx.touch(*self.link_topics((AclLink(known.id),)), LINKS_TOPIC)
             note_change(tx, f"{self.noun} {known.name}", known, None)
         return known
 
-    def _take(self, tx: Transaction, record_id: str) -> _Named | None:
+    def _take(self, tx: Transaction, record_id: str) -> Named | None:
         known = self.get(tx, fold(record_id))
         if known is not None:
             self.delete(tx, known.id)
@@ -204,7 +205,7 @@ class NamedTable(Table[_Named], Generic[_Named]):
             self._mark_changed(tx, known)
         return known
 
-    def _mark_changed(self, tx: Transaction, record: _Named) -> None:
+    def _mark_changed(self, tx: Transaction, record: Named) -> None:
         own = self.topic_of(AclLink(record.id)), self.topic_of(AclLink(name=record.name))
         tx.mark_changed(RULES_INDEX, PERMISSIONS_TOPIC, self.topic, *own)
 

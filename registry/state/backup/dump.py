@@ -6,8 +6,6 @@ last frame is the SHA-256 of all bytes before that frame. The same state always 
 bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import struct

@@ -24,12 +24,10 @@ was taken. So the index of the switch, and all later ones, are higher than the i
 and every earlier index of this cluster (`registry.state.indexes`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 import msgspec
 
@@ -122,6 +120,7 @@ class StagePiece(Command[None], frozen=True, kw_only=True, tag="restore-piece"):
     is_rate_limited = False
     authorize = needs("acl", "write")
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         known = restore_progress(tx)
         if self.number == 0:
@@ -144,6 +143,7 @@ class DropRestore(Command[None], frozen=True, kw_only=True, tag="restore-drop"):
     is_rate_limited = False
     authorize = needs("acl", "write")
 
+    @override
     def apply(self, tx: Transaction) -> None:
         known = restore_progress(tx)
         if known is not None and known.digest == self.digest:
@@ -176,6 +176,7 @@ class SwitchState(Command[None], frozen=True, kw_only=True, tag="restore-switch"
 
     # `Restores.switch` runs this command, not `apply`. The return annotation must still include
     # None, because it selects the decoder of the result.
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         return Refused("a restore cannot be part of another command")
 
@@ -187,7 +188,7 @@ def parse_switch(command: bytes) -> SwitchState | None:
     """Decode a command if it is a `SwitchState`, else return None."""
     try:
         return _decode_switch(command)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None
 
 

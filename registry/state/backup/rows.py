@@ -3,8 +3,6 @@
 Each row must belong to a `Table` or to the `PlainRows` of a module of the schema.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from types import ModuleType

@@ -21,10 +21,8 @@ changes it, and it survives a new registration. Writing or removing a drain's ch
 because Consul's agents try that in each full sync.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -138,6 +136,7 @@ class Register(Command[bool], tag="catalog-register", frozen=True, kw_only=True)
     rpc_name = "Catalog.Register"
     timer = "catalog.register"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if refused := node_refusal(self.node, self.id):  # as in Consul, validate before ACLs
             raise Rejected(refused.reason)
@@ -150,6 +149,7 @@ class Register(Command[bool], tag="catalog-register", frozen=True, kw_only=True)
         for check in self.checks:
             validate_check_write(permissions, reader, self.node, check, beside)
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         if refused := node_refusal(self.node, self.id):
             return refused
@@ -222,9 +222,11 @@ class FailCheck(Command[None], tag="catalog-fail-check", frozen=True, kw_only=Tr
 
     is_contested = True
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_node_write(permissions, reader, self.node)
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         sent = self.check
         known = get_check(tx, self.node, self.check.check_id)
@@ -259,6 +261,7 @@ class Deregister(Command[bool], tag="catalog-deregister", frozen=True, kw_only=T
     timer = "catalog.deregister"
     has_size_limits = False
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Require write permission on the node, or on the service that is affected."""
         owner = ""
@@ -275,6 +278,7 @@ class Deregister(Command[bool], tag="catalog-deregister", frozen=True, kw_only=T
                 raise Rejected(f"Unknown {kind} '{self.service_id or self.check_id}'")
         validate_owner_write(permissions, reader, self.node, owner)
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         if not self.node:
             return Refused("Must provide node")
@@ -298,6 +302,7 @@ class DeregisterMember(Deregister, tag="catalog-deregister-member", frozen=True,
     is_contested = False
     timer = ""  # not timed: the metric covers only requests of clients
 
+    @override
     def apply(self, tx: Transaction) -> bool | Refused:
         delete_node(tx, self.node, spares_ttl=True)
         return True

@@ -3,12 +3,10 @@
 The gossip layer computes them. Only reads compare coordinates, never `apply`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import cache
-from typing import Any
+from typing import Any, override
 
 import msgspec
 
@@ -56,10 +54,12 @@ class UpdateCoordinates(Command[bool], tag="coordinate-update", frozen=True, kw_
 
     rpc_name = "Coordinate.Update"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         for update in self.updates:
             validate_node_write(permissions, reader, update.node)
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         for update in self.updates:
             if get_node(tx, update.node) is not None:
@@ -88,6 +88,7 @@ class ListCoordinates(
     authorize = any_token
     visible = rows_where(may_read_node)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         return max_index(reader, _INDEX), self.visible(permissions, COORDINATES.scan(reader))
 
@@ -101,10 +102,12 @@ class GetCoordinates(Query[list[NodeCoordinate]], tag="coordinate-node", frozen=
     authorize = needs("node", "read", "node")
     visible = rows_where(may_read_node)  # the stored name may differ in case, so check it too
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
         found = COORDINATES.scan(reader, fold(self.node))
         return max_index(reader, _INDEX), self.visible(permissions, found)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (coordinate_topic(self.node),)
 

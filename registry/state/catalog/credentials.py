@@ -6,8 +6,6 @@ is in a table that only probers and consul-esm get to read.
 Only headers whose names sound secret are hidden: Consul's API returns a custom header as written.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions

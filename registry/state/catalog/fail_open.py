@@ -10,8 +10,6 @@ have passed before. But a check's history is lost with its record, so if no inst
 have passed, it is enough that its checks have run.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -1,12 +1,10 @@
 """Health queries: checks, and service instances with their checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, count, groupby
 from operator import itemgetter
-from typing import Any, Self
+from typing import Any, Self, override
 
 import msgspec
 
@@ -111,13 +109,16 @@ class NodeChecks(DiscoveryQuery[list[Check]], tag="health-node", frozen=True, kw
     authorize = any_token
     visible = rows_where(may_read_check)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
         found = checks_of_node(reader, self.node)
         return max_index(reader, "checks"), self.visible(permissions, found)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (node_checks_topic(self.node),)
 
@@ -135,13 +136,16 @@ class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=Tru
     authorize = any_token
     visible = rows_where(may_read_check)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and hides_name(permissions, "service", self.name)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
         found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
         return _checks_index(reader, self), _selected(permissions, reader, found, self)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         by_meta = (table_topic("nodes"),) if self.node_meta else ()
         return (service_checks_topic(self.name), *by_meta)
@@ -160,9 +164,11 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
     authorize = any_token
     visible = rows_where(may_read_check)
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         return self.index(reader), self._checks(ALL_PERMISSIONS, reader)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
         checks = self._checks(permissions, reader)
         if self.is_for_esm(permissions, reader):
@@ -197,6 +203,7 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
         """Filter the checks by `node_meta` and for a token, and sort them by `near`."""
         return _selected(permissions, reader, rows, self)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         any_state = self.state == ANY_STATE
         own = table_topic("checks") if any_state else state_checks_topic(self.state)
@@ -226,6 +233,7 @@ class ServiceHealth(
     authorize = any_token
     visible = rows_where(may_read_instance)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
         tags = wanted_tags(self.tags)
         health = health_where(
@@ -285,6 +293,7 @@ class ServiceHealth(
         )
         return index, rows
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, connect=self.connect)
 
@@ -305,6 +314,7 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
     authorize = any_token
     visible = rows_where(may_read_instance)
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[InstanceHealth, None, int]:
@@ -324,6 +334,7 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
         )
         return self.index(reader) if shows_all else max_index(reader, *CATALOG_TABLES)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.tags is not None and not self.names and self.may_hide(permissions)
 
@@ -332,6 +343,7 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
             return max_index(reader, *CATALOG_TABLES)
         return max(topic_index(reader, topic) for topic in self.topics(reader))
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         named = dict.fromkeys(map(service_topic, self.names))
         return tuple(named or map(table_topic, CATALOG_TABLES))
@@ -392,13 +404,16 @@ class NodeHealth(Listing[NodeOverview], tag="health-nodes", frozen=True, kw_only
     uses_subject_index = True
     authorize = any_token
 
+    @override
     def visible(self, permissions: Permissions, value: list[NodeOverview]) -> list[NodeOverview]:
         readable = (row for row in value if may_read_node(permissions, row.node))
         return [_overview(permissions, row.node, row.services, row.checks) for row in readable]
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[NodeOverview, None, int]:
@@ -410,6 +425,7 @@ class NodeHealth(Listing[NodeOverview], tag="health-nodes", frozen=True, kw_only
                 yield _overview(permissions, node, services, checks_of_node(reader, node.node))
         return max_index(reader, *CATALOG_TABLES)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         if not self.node:
             return tuple(map(table_topic, CATALOG_TABLES))

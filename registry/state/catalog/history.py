@@ -6,8 +6,6 @@ A history has a bounded size and is deleted with its check. A check imported fro
 history until its status changes.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 It also computes the index and the topics of such a read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final

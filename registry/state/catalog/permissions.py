@@ -5,8 +5,6 @@ ignores the case of names and rules do not, so a write also needs the permission
 spelling.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Any
 

@@ -3,13 +3,11 @@
 `near` sorts the result by the estimated round-trip time from that node; "" keeps the order by name.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import Any, override
 
 import msgspec
 
@@ -62,8 +60,6 @@ from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Node, Service, ip_of
 
-T = TypeVar("T", Node, Service)
-
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"
 
@@ -100,6 +96,7 @@ class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw
     authorize = any_token
     visible = rows_where(may_read_node)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Node]]:
         return self.index(reader), self.select(permissions, reader, NODES.scan(reader))
 
@@ -157,6 +154,7 @@ class ListServices(
     uses_subject_index = True
     authorize = any_token
 
+    @override
     def visible(
         self, permissions: Permissions, value: dict[str, list[str]]
     ) -> dict[str, list[str]]:
@@ -166,11 +164,13 @@ class ListServices(
             if permissions.allows("service", name, "read")
         }
 
+    @override
     def may_hide(self, permissions: Permissions) -> bool:
         return (
             super().may_hide(permissions) if self.node_meta else permissions.hides_some("service")
         )
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
         found = self._services(permissions, reader)
         readable = (each for each in found if permissions.allows("service", each.name, "read"))
@@ -186,6 +186,7 @@ class ListServices(
         found = _instances_on_nodes(reader, self.node_meta)
         return (each.service for each in found if may_read_node(permissions, each.node))
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (table_topic("services"), *((table_topic("nodes"),) if self.node_meta else ()))
 
@@ -213,6 +214,7 @@ class ServiceNodes(
     authorize = any_token
     visible = rows_where(may_read_instance)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         node_of = lru_cache(1)(partial(get_node, reader))  # instances are in the order of nodes
         rows = (
@@ -243,6 +245,7 @@ class ServiceNodes(
         coordinates.sort_by_distance(reader, self.near, found, lambda each: each.service.node)
         return instances_index(permissions, reader, self.name, found, connect=self.connect), found
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, instances_topic, connect=self.connect)
 
@@ -262,16 +265,19 @@ class NodeServices(
     uses_subject_index = True
     authorize = any_token
 
+    @override
     def visible(
         self, permissions: Permissions, value: NodeServicesResult
     ) -> NodeServicesResult | None:
         return _readable_part(permissions, value.node, value.services)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         if is_empty and _ID_PREFIX.fullmatch(fold(self.node)) and permissions.hides_some("node"):
             return True  # the text may be the id of a hidden node
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, NodeServicesResult | None]:
@@ -281,6 +287,7 @@ class NodeServices(
             return index, None
         return index, _readable_part(permissions, node, services_of_node(reader, node.node))
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         node = find_node(reader, self.node)
         found = () if node is None else (node_topic(node.node), node_services_topic(node.node))
@@ -328,6 +335,7 @@ class ListInstances(
     authorize = any_token
     visible = rows_where(may_read_instance)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = self.visible(permissions, _instances_on_nodes(reader, self.node_meta))
         return max_index(reader, "services", "nodes"), found
@@ -369,13 +377,16 @@ class CountUsage(Query[Usage], tag="catalog-usage", frozen=True, kw_only=True):
     filtered_by = ("node", "service")
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.is_whole:
             permissions.validate("operator", "", "read")
 
+    @override
     def may_hide(self, permissions: Permissions) -> bool:
         return not self.is_whole and super().may_hide(permissions)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Usage]:
         permissions = ALL_PERMISSIONS if self.is_whole else permissions
         names = set()
@@ -427,6 +438,7 @@ class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_on
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, AddressOwners]:
         nodes = self._owners(reader, NODES)
         services = readable_instances(permissions, reader, self._owners(reader, SERVICES))
@@ -435,7 +447,7 @@ class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_on
             [service.name for service in services],
         )
 
-    def _owners(self, reader: Reader, table: Table[T]) -> Iterator[T]:
+    def _owners[T: (Node, Service)](self, reader: Reader, table: Table[T]) -> Iterator[T]:
         wanted = ip_of(self.address) or self.address
         text = b"" if ":" in self.address else self.address.encode("utf-8", "replace")
         for _, raw in rows_under(reader, table.prefix):
@@ -445,6 +457,7 @@ class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_on
             if address and (ip_of(address) or address) == wanted:
                 yield table.decode(raw)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (address_topic(self.address),)
 
@@ -463,6 +476,7 @@ class FindHolder(Query[str], tag="holder", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, str]:
         index = max_index(reader, "services", "checks")
         if self._is_on(self.asked_at, permissions, reader):

@@ -19,8 +19,6 @@ So reading the health of a service costs two ranges, and two keys for each node 
 however large the catalog is. Only `commands` writes these tables and keeps them consistent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

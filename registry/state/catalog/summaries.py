@@ -1,10 +1,9 @@
 """Summaries of services: one row for each service, for any number of instances."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import override
 
 import msgspec
 
@@ -51,6 +50,7 @@ class SumUpServices(Listing[ServiceSummary], tag="health-summaries", frozen=True
     authorize = any_token
     visible = unfiltered
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[ServiceSummary, None, int]:
@@ -67,6 +67,7 @@ class SumUpServices(Listing[ServiceSummary], tag="health-summaries", frozen=True
         yield from (each for each in sum_up([*instances, *others]) if fold(each.name) == name)
         return max(index, proxies_index)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         if not self.name:
             return AllHealth().topics(reader)

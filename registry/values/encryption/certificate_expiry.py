@@ -3,8 +3,6 @@
 Gossip needs no certificate, so the warning arrives even after TLS between the servers has failed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The DNS names in certificates of agents."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

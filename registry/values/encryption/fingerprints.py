@@ -1,7 +1,5 @@
 """What an agent reports about its keys and certificates, without showing them."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -1,7 +1,5 @@
 """Operations on the gossip encryption keys, and the answers of the pool members."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

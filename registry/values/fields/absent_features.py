@@ -5,8 +5,6 @@ field with a value is rejected, and the error names the feature. All data is in 
 the partition "default", so this name is accepted, too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

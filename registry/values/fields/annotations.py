@@ -1,28 +1,21 @@
-"""Reads type annotations cheaply, for code that derives parsers and rules from them.
+"""Reads type annotations, for code that derives parsers and rules from them."""
 
-Annotations are stored as strings, and evaluating them is a noticeable part of an agent's start.
-"""
-
-from __future__ import annotations
-
-import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from functools import cache
-from types import SimpleNamespace
-from typing import Any, get_type_hints
+from types import NoneType
+from typing import Any
 
 import msgspec
 
 
 @cache
 def struct_fields(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
-    """A cached `msgspec.structs.fields`, which would evaluate all annotations at each call."""
+    """A cached `msgspec.structs.fields`, which would resolve all annotations at each call."""
     return msgspec.structs.fields(kind)
 
 
 def return_type(function: Callable[..., Any], default: Any = None) -> Any:
-    """Return the type of a function's result, without compiling the types of its parameters."""
-    if "return" not in function.__annotations__:
-        return default
-    result = SimpleNamespace(__annotations__={"return": function.__annotations__["return"]})
-    return get_type_hints(result, inspect.unwrap(function).__globals__)["return"]
+    """Return the type of a function's result, even if only mypy knows those of its parameters."""
+    annotations = get_annotations(function, format=Format.FORWARDREF)
+    return (annotations["return"] or NoneType) if "return" in annotations else default

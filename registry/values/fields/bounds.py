@@ -1,7 +1,5 @@
 """Types of fields that allow only some values. `registry.state.bounds` enforces them."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

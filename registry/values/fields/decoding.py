@@ -13,8 +13,6 @@ together, and `Dialect.schema` describes the same kind for the API document.
 A *path* names a value in errors, such as "service.checks[0].ttl".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, TypeAlias
 

@@ -9,8 +9,6 @@ field or message declares a feature level, and is used only once the servers hav
 `registry.state.level` explains where the needed level is compared with the levels of the servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache

@@ -7,8 +7,6 @@ healthy instance is critical, unless it only waits for a restart by `appconfig e
 counts as maintenance until another check of the instance is critical.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import datetime

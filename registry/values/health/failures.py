@@ -4,8 +4,6 @@ An instance that has failed with its zone or node is in the group of that zone o
 in its service's group. Groups are ranked by their harm to services.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

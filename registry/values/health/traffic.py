@@ -4,8 +4,6 @@ DNS, prepared queries and the health API share these rules. The agent that is as
 so the clients in all zones share one query at the servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from registry.values.catalog import (

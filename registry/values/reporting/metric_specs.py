@@ -1,7 +1,5 @@
 """The description of a metric. The manual and the help texts for Prometheus are made from these."""
 
-from __future__ import annotations
-
 import re
 from typing import Literal, NamedTuple
 

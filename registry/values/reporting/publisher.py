@@ -1,14 +1,9 @@
 """A minimal publish/subscribe mechanism, so that an object need not know its listeners."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Publisher(Generic[T]):
+class Publisher[T]:
     """Passes each event to all subscribers at once, in the order in which they subscribed."""
 
     def __init__(self) -> None:

@@ -1,7 +1,5 @@
 """The protocol through which lower layers report measurements to the agent's metrics."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

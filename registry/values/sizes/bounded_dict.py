@@ -1,17 +1,11 @@
 """A dictionary that drops its oldest entries when it is full."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator, MutableMapping
-from typing import TypeVar, overload
-
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
+from typing import overload, override
 
 
-class BoundedDict(MutableMapping[K, V]):
+class BoundedDict[K, V](MutableMapping[K, V]):
     """A dictionary, oldest entry first, with a total size of at most `size_max`. Not thread-safe.
 
     An entry has the size 1, unless `put` gives it another one, such as its bytes. Writing an entry
@@ -42,7 +36,8 @@ class BoundedDict(MutableMapping[K, V]):
     @overload
     def get(self, key: K, /) -> V | None: ...
     @overload
-    def get(self, key: K, /, default: V | T) -> V | T: ...
+    def get[T](self, key: K, /, default: V | T) -> V | T: ...
+    @override
     def get(self, key: K, /, default: object = None) -> object:
         """Like `dict.get`. The inherited method would be slow for a missing key."""
         entry = self._entries.get(key)
@@ -55,27 +50,34 @@ class BoundedDict(MutableMapping[K, V]):
         self._entries.move_to_end(key)
         return entry[0]
 
+    @override
     def popitem(self) -> tuple[K, V]:
         """Remove and return the newest entry, as `dict` does."""
         key, (value, size) = self._entries.popitem()
         self.size -= size
         return key, value
 
+    @override
     def clear(self) -> None:
         self._entries.clear()
         self.size = 0
 
+    @override
     def __getitem__(self, key: K) -> V:
         return self._entries[key][0]
 
+    @override
     def __setitem__(self, key: K, value: V) -> None:
         self.put(key, value, 1)
 
+    @override
     def __delitem__(self, key: K) -> None:
         self.size -= self._entries.pop(key)[1]
 
+    @override
     def __iter__(self) -> Iterator[K]:
         return iter(self._entries)
 
+    @override
     def __len__(self) -> int:
         return len(self._entries)

@@ -7,8 +7,6 @@ it is decoded, names and lists before a record is stored.
 Applying a command never depends on a limit, and neither does reading or deleting what is stored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Any, Final, NamedTuple

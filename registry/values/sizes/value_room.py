@@ -5,8 +5,6 @@ A large value must fit through every layer, so all these limits (the *room*) ris
 agent. From its leader, a server accepts entries up to `LARGEST`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The API's spelling of names."""
 
-from __future__ import annotations
-
 _ACRONYMS = {
     "id": "ID",
     "ids": "IDs",

@@ -4,8 +4,6 @@ Source: Consul's manual, "Cloud auto-join". The strings may hold credentials, so
 value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Elsewhere in the program a duration is an integer of nanoseconds, in a name that ends in `_ns`.
 """
 
-from __future__ import annotations
-
 import re
 
 from registry.values.sizes import limits

@@ -8,8 +8,6 @@ This module imports only modules that the interpreter has loaded anyway, because
 it.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ key in both formats, which `json` cannot do.
 Rule texts come from the network, so time and memory are linear in the length of the text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn

@@ -1,7 +1,5 @@
 """Explains a syntax error in JSON that a person wrote, in the same words on every Python."""
 
-from __future__ import annotations
-
 import json
 
 BOM_REMEDY = "save the file as UTF-8 without a byte order mark (BOM)"

@@ -1,7 +1,5 @@
 """Builds the URL paths of API requests. Always use `key_path` to put a name into a path."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 _DOTS = (".", "..")

@@ -1,7 +1,5 @@
 """Formats names and lists of errors in messages, in the style of Consul's API."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

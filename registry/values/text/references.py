@@ -3,8 +3,6 @@
 `$${` stands for a literal `${`. Inserted text is not searched for further references.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

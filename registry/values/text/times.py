@@ -3,8 +3,6 @@
 Elsewhere in the program they are milliseconds since 1970.
 """
 
-from __future__ import annotations
-
 import struct
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Final

@@ -4,8 +4,6 @@ Node ids must have the usual form. For session ids, only the length and the hex 
 dashes may be anywhere.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The first byte of a connection to the server port names its protocol."""
 
-from __future__ import annotations
-
 
 def is_own_first_byte(byte: int) -> bool:
     """Return whether the agents' own protocol begins with this byte, or may do so in the future.

@@ -6,8 +6,6 @@ each addition a feature level (`registry.values.fields.levels`), so that a clust
 while it runs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 FORMAT: Final = 5

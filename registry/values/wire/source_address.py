@@ -1,7 +1,5 @@
 """Chooses the source address of connections to other agents, because firewalls may check it."""
 
-from __future__ import annotations
-
 import ipaddress
 
 

@@ -4,8 +4,6 @@ Every request has the headers of Go's client, which accepts gzip, and a trace he
 repeats. The load generator checks the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Rows in which a client agent runs many health checks. An operation is one run of a check."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The RPC traffic of many client agents. The peer has another RPC, and does not run this row."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math
@@ -10,7 +8,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -42,7 +39,6 @@ _SERVICES = 5  # that an agent has, and watches
 _INSTANCES = 20  # of a service
 _STARTING_MAX = 32
 
-_T = TypeVar("_T")
 _Step = Callable[[], Awaitable[object]]
 
 
@@ -113,7 +109,7 @@ class ClientAgent(Subscriber):
         command = Register(node=node, skip_node_update=True, service=service, checks=(check,))
         await self._write(command, MASTER)
 
-    async def _write(self, command: Command[_T], token: str) -> _T:
+    async def _write[T](self, command: Command[T], token: str) -> T:
         if isinstance(result := await self._backend.write(command, token), Refused):
             raise RuntimeError(result.reason)
         return result

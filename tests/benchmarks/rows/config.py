@@ -1,7 +1,5 @@
 """The config server: many clients follow the configuration of their application."""
 
-from __future__ import annotations
-
 import base64
 import json
 import uuid

@@ -1,7 +1,5 @@
 """Rows that look up services by HTTP and DNS, also while the servers are away."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

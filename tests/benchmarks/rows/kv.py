@@ -1,7 +1,5 @@
 """Rows that read and write keys, renew sessions and take locks."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Rows on a catalog of 50,000 instances: 2,500 services on 5,000 nodes."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The row in which leased instances renew. A peer without leases renews sessions instead."""
 
-from __future__ import annotations
-
 import json
 
 from benchmarks.agents import Refused

@@ -3,8 +3,6 @@
 The capacity is the rate of a closed loop just before. The row's rate is the goodput.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The rows of a large gossip pool: three servers, real Serf agents, and a `Crowd`."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import shutil
@@ -13,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from http.client import HTTPException
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -27,8 +24,6 @@ from benchmarks.rows.row import Row
 from benchmarks.sides import Side
 from registry.membership.swim.wire import Dead, PushPull
 from registry.runtime.tasks import task_group
-
-_T = TypeVar("_T")
 
 _JOINS_PER_S = 50
 _RETURNS_PER_S = 100
@@ -256,10 +251,10 @@ def ms_since(start: float) -> float:
     return (time.perf_counter() - start) * 1e3
 
 
-async def paced(steps: Sequence[Callable[[], Awaitable[_T]]], rate: float) -> list[_T]:
+async def paced[T](steps: Sequence[Callable[[], Awaitable[T]]], rate: float) -> list[T]:
     """Start `rate` steps a second, whether or not the earlier ones have ended."""
 
-    async def run(number: int) -> _T:
+    async def run(number: int) -> T:
         await asyncio.sleep(number / rate)
         return await steps[number]()
 

@@ -1,7 +1,5 @@
 """Rows about the programs themselves: idle agents, and the start of agents and commands."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """The demand that a load adds no log entries, and costs the leader little."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

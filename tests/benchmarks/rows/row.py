@@ -1,7 +1,5 @@
 """What a row of the benchmark is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Rows with blocking reads. An operation is one response that brings a watcher news."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from benchmarks import data

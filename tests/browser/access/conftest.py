@@ -1,7 +1,5 @@
 """An agent with access control and a plugin's panel, and helpers for its pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

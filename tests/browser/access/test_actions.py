@@ -1,7 +1,5 @@
 """Actions that the token may not take are disabled, and name the missing right."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Signing in and out, and the pages with no token, a weak token and a revoked token."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from collections.abc import Callable

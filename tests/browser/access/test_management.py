@@ -1,7 +1,5 @@
 """The pages of tokens, policies and roles."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from playwright.sync_api import Page, expect

@@ -1,7 +1,5 @@
 """Two of three servers are down. The UI of the survivor and that of a client agent still work."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Sign-in by OpenID Connect, with the certified provider of the npm package `oidc-provider`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from urllib.parse import parse_qs, urlencode, urlsplit

@@ -1,7 +1,5 @@
 """Creates tokens and signs in with them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from playwright.sync_api import Locator, Page, expect

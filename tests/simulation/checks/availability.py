@@ -6,8 +6,6 @@ go on elsewhere. Each such group must acknowledge a write before the bound has p
 the database touches all servers, so the time starts again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The events that a check can observe."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A dump of an engine is complete: its snapshot has all pieces, and the log continues from it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """A vote or an acknowledgement leaves only when it is durable, and a server votes once a term."""
 
-from __future__ import annotations
-
 from registry.raft.messages import (
     AnyMessage,
     AppendReply,

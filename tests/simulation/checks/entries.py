@@ -1,7 +1,5 @@
 """Logs match, positions never go back, and the latest configuration counts (I-3, I-6, I-11)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.raft.messages import Entry

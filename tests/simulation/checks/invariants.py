@@ -4,8 +4,6 @@ A state is checked when a server applies its first entries after a start, now an
 and at the end. A stale row stays, so checking after each entry would only cost more time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 

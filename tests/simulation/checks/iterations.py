@@ -4,8 +4,6 @@ Computing takes no virtual time, so rows are the measure of work. Counting them 
 nothing with a small state. So only the drill `big_tree` has this check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A term has at most one leader, which has all entries that earlier terms ever commit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.raft.messages import Entry

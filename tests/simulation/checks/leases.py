@@ -1,7 +1,5 @@
 """When a leader commits, no earlier leader still has a lease (I-15)."""
 
-from __future__ import annotations
-
 from simulation.checks.base import Check
 from simulation.cluster.agent import Agent
 from simulation.cluster.cluster import Cluster

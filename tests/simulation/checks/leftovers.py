@@ -1,7 +1,5 @@
 """A leader's transfers and reads end with its term, and a follower deletes received snapshots."""
 
-from __future__ import annotations
-
 from registry.raft.messages import TERMS_PER_ERA, AnyMessage, SnapshotChunk
 from registry.raft.ready import RaftRole, RoleChange
 from simulation.checks.base import Check

@@ -1,7 +1,5 @@
 """A leader proposes nothing above the feature level of a server in its configuration."""
 
-from __future__ import annotations
-
 from registry.raft.membership import find_server
 from registry.state.level import needed_level
 from registry.state.machine import decode_command

@@ -1,7 +1,5 @@
 """No agent logs a traceback, or blames an engine that has lost nothing."""
 
-from __future__ import annotations
-
 import logging
 
 from simulation.checks.base import Check

@@ -4,8 +4,6 @@ The check counts messages, and `Durability` shows that each was durable when it 
 count disks: a follower may lose its disk while its acknowledgement is on the way.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Set
 

@@ -1,7 +1,5 @@
 """After the last fault, the cluster soon takes writes, and later all its members work again."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.raft.membership import voter_ids

@@ -3,8 +3,6 @@
 The servers' own comparison of digests is no part of this check, but must not contradict it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

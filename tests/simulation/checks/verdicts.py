@@ -1,7 +1,5 @@
 """For drills: the cluster does not mark agents as dead that run and reach each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

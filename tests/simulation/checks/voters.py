@@ -3,8 +3,6 @@
 `min_quorum` binds only autopilot: an operator, or a server that leaves, may go below it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from registry.raft.membership import ConfigChange, Remove, Seal, decode_configuration, voter_ids

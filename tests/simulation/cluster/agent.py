@@ -1,7 +1,5 @@
 """A host that runs a production `AgentNode`, and reports the server's steps to the checks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pkgutil

@@ -1,7 +1,5 @@
 """Snapshot files with any rows and right checksums."""
 
-from __future__ import annotations
-
 import io
 
 import msgspec

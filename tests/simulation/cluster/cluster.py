@@ -1,7 +1,5 @@
 """The agents and engines of one run: the object that each fault, workload and check receives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any

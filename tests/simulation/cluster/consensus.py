@@ -1,7 +1,5 @@
 """Reads the private state of a server's consensus for the checks."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from registry.raft.messages import Configuration

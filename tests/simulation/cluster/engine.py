@@ -1,7 +1,5 @@
 """The log engines: `LogInMemory` in a process of its own, behind calls that can go wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import enum

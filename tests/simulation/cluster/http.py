@@ -1,7 +1,5 @@
 """The HTTP client of workloads and faults. It keeps connections open, and repeats no request."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The DNS client of workloads."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """The plugin that gives an agent the simulated store and the simulated log engines."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast

@@ -1,7 +1,5 @@
 """A storage engine that loses unsynced writes, and keeps a hash of the replicated state."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Beside each agent, a caller follows one service in every way, and compares with the oracle."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

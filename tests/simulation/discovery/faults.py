@@ -1,7 +1,5 @@
 """Faults that leave the servers, or an agent, knowing too little."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

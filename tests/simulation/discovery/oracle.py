@@ -9,8 +9,6 @@ once that agent and the program's own have reached a leader for the duty's bound
 until the facts change, whatever happens to the servers. README.md lists the exemptions.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """The instances of services: beside an agent, with a lease, or with an external check."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

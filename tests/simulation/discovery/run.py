@@ -1,7 +1,5 @@
 """One run of discovery: a settled cluster meets a fault or two, while programs die and start."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A cluster with many client agents, and the programs that it lists."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

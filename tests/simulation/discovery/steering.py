@@ -1,7 +1,5 @@
 """The operator: takes programs out of the traffic, and writes what only the servers store."""
 
-from __future__ import annotations
-
 import json
 import math
 from datetime import UTC, datetime

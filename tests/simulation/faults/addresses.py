@@ -1,7 +1,5 @@
 """Servers that return with other addresses, as containers do."""
 
-from __future__ import annotations
-
 import asyncio
 
 from simulation.checks.recovery import MOVED_S

@@ -1,7 +1,5 @@
 """Drills with databases that lose their last writes, or return after they were replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A drill in which the state of one server differs from the log."""
 
-from __future__ import annotations
-
 from registry.storage.keys import STATE, encode_parts
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Batch

@@ -1,7 +1,5 @@
 """Disks that fail, and servers that return with an empty or an older disk."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import AsyncIterator

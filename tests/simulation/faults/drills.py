@@ -1,7 +1,5 @@
 """Faults that need the cluster for themselves. One may follow after a run has been judged."""
 
-from __future__ import annotations
-
 import asyncio
 
 from simulation.checks.iterations import ITERATION_ROWS_MAX, short_iterations

@@ -1,7 +1,5 @@
 """The log engines, and the calls to them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The files that an agent reads and writes itself: errors, torn writes and flipped bits."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import errno

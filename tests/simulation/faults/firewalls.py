@@ -1,7 +1,5 @@
 """Drills in which a server reaches the engine but not the other agents, or the other way round."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -4,8 +4,6 @@ Each transaction of the flood takes CPU time at the leader, so the capacity is k
 comes from what the clients get, and from the keys that exist afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Another cluster with the same datacenter name, and operators who connect the two by mistake."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stranger forges gossip. That may change the catalog, but not the voters (security.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 The guest is not in `cluster.servers`, so no other fault stops it or starts it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Disks and clocks."""
 
-from __future__ import annotations
-
 import asyncio
 
 from simulation.cluster.cluster import Cluster

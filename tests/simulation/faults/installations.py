@@ -1,7 +1,5 @@
 """Drills with other servers on the same database: copies of the cluster, and its successors."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

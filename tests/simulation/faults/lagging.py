@@ -1,7 +1,5 @@
 """A drill that leaves a client agent only a server with an older state."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.agent.views.view import View

@@ -1,7 +1,5 @@
 """The network between the agents. The engines and the tester stay reachable."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """Drills with a partition that lasts longer than all timeouts and early retries."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.runtime.tasks import is_set_within

@@ -1,7 +1,5 @@
 """An operator stops or removes servers. Each of them must become a voter again."""
 
-from __future__ import annotations
-
 import asyncio
 
 from simulation.cluster.agent import Agent

@@ -1,7 +1,5 @@
 """Single Raft messages go wrong. TCP hides that, but Raft must not depend on it (R-5, R-28)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial

@@ -1,7 +1,5 @@
 """Commands of an operator. Other faults may make them fail."""
 
-from __future__ import annotations
-
 import asyncio
 
 from simulation.checks.recovery import Recovery

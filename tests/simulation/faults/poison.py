@@ -1,7 +1,5 @@
 """Well-formed requests with content that could stop all servers. They touch no workload's data."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Processes that crash, stop or pause."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

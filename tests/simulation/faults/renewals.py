@@ -1,7 +1,5 @@
 """Drills that renew a session at the worst moments. It must then last its TTL (R-38)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """The first start of a cluster. Each run begins with one of these."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.state.level import OLDEST_LEVEL

@@ -1,7 +1,5 @@
 """A host outside the cluster sends false and malformed messages."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing, suppress

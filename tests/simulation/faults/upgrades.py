@@ -1,7 +1,5 @@
 """Drills with servers that stay away for long, as in the rolling upgrade of operations.md."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

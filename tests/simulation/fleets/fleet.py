@@ -1,7 +1,5 @@
 """Generates the programs of one application, scales them, and makes releases."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """A fleet on whole agents, through their HTTP API. Each program has a check with a long TTL."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

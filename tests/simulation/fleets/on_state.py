@@ -3,11 +3,9 @@
 Agents, elections and the preparation of a release are models, which makes a run cheap.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -34,8 +32,6 @@ from simulation.world.process import Process
 from support.agents.state import START_MS, newest_replica
 from support.inputs.releases import release_of, report_of, values_of
 from support.invariants import assert_state
-
-T = TypeVar("T")
 
 #: After an election, each agent finds the leader within this time.
 _RECONNECT_S = 5
@@ -68,7 +64,7 @@ class StateSite(Site):
             assert_state(self._machine.reader)
         self.scheduler.has_ended = True
 
-    def _write(self, command: Command[T]) -> T | Refused:
+    def _write[T](self, command: Command[T]) -> T | Refused:
         self._replica.now_ms = START_MS + round(self.now_s * 1000)
         self._written.set()
         result = self._replica.apply(command)

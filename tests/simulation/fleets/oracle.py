@@ -1,7 +1,5 @@
 """Judges one release by what the programs have got. It reads no verdict or trial of a rollout."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ Each change sets one setting to a new, higher tag. The oracle knows which tags a
 by what the programs get and by what each change's author is told.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

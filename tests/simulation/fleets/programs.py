@@ -1,7 +1,5 @@
 """What a program does with a configuration, and the values that harm it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What a fleet needs of the registry."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """What happens to a fleet in an ordinary week. None of it may take a good release back."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 

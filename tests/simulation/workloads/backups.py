@@ -5,8 +5,6 @@ behind shows a value that was never written. A save is a read. A restore is a wr
 earlier save with a new name for that key, because the checker needs unique values.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 

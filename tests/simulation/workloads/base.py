@@ -1,7 +1,5 @@
 """The methods of a workload."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from simulation.cluster.cluster import Cluster

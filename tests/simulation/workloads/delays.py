@@ -1,7 +1,5 @@
 """A lock delay lasts its time and then ends, whatever happens to leaders and wall clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

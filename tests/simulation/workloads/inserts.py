@@ -1,7 +1,5 @@
 """Each write creates a new key. No acknowledged one is lost, and none takes effect twice."""
 
-from __future__ import annotations
-
 import itertools
 
 from simulation.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """The load of the drills on an engine: new keys, which must be there once they are acknowledged."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Writes, default reads and consistent reads of a key are linearizable."""
 
-from __future__ import annotations
-
 import itertools
 
 from simulation.cluster.agent import Agent

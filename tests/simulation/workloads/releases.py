@@ -4,8 +4,6 @@ Each release has a new tag. The tag decides all its values and which names it ha
 the application and in one of `_shared`. So one value of an answer tells what all others must be.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

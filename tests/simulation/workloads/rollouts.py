@@ -1,7 +1,5 @@
 """A fleet gets one release during the faults, and one after them. `fleets/oracle.py` judges."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

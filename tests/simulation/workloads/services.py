@@ -1,7 +1,5 @@
 """A service that an agent has accepted survives its crashes, and appears in DNS."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

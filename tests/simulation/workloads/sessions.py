@@ -3,8 +3,6 @@
 A client relies on its lock until it releases the lock, or until the TTL is over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A stale read respects max_stale, and a server that never heard a leader gives none."""
 
-from __future__ import annotations
-
 from simulation.workloads.base import Workload
 
 

@@ -1,7 +1,5 @@
 """Cas, deletes, locks, sessions and transactions on two keys are linearizable."""
 
-from __future__ import annotations
-
 import itertools
 
 from simulation.cluster.cluster import Cluster

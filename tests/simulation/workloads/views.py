@@ -1,7 +1,5 @@
 """The views of a client agent never go back, never show a hidden row, and converge to the state."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The paths that are watched, and the requests that change their answers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

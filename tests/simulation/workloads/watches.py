@@ -3,8 +3,6 @@
 At any time, one index of a path has one answer, and only a stale read may return a lower index.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Blocking code, such as a command, in the simulated world: the world runs while the code waits."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import socket
@@ -11,13 +9,11 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from simulation.world.network import Address
 from simulation.world.process import Process, current_process, running
-
-T = TypeVar("T")
 
 _START_THREAD = threading.Thread.start
 
@@ -26,7 +22,7 @@ class RunFailed(BaseException):
     """Ends the blocking code, past its own handlers. The scheduler has the failure."""
 
 
-def wait_for(work: Coroutine[Any, Any, T], limit_s: float | None = None) -> T:
+def wait_for[T](work: Coroutine[Any, Any, T], limit_s: float | None = None) -> T:
     """Run the world until `work` has ended in the calling process. Raises `TimeoutError`."""
     process = current_process()
     scheduler = process.scheduler
@@ -93,7 +89,7 @@ class _Socket(io.RawIOBase):
         """Only `close` closes."""
 
 
-def run_now(pool: object, job: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
+def run_now[T](pool: object, job: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
     future: Future[T] = Future()
     try:
         future.set_result(job(*arguments, **options))

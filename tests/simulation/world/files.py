@@ -1,7 +1,5 @@
 """The files of one host, in memory. Content is durable after `fsync`; names are durable at once."""
 
-from __future__ import annotations
-
 import errno
 import io
 import itertools

@@ -1,18 +1,14 @@
 """Copies of the whole world, so that several runs can continue from one state."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys
 import traceback
 from collections.abc import Callable
-from typing import TypeVar, cast
-
-T = TypeVar("T")
+from typing import cast
 
 
-def in_fork(function: Callable[[], T]) -> T:
+def in_fork[T](function: Callable[[], T]) -> T:
     """Return the result of a call in a copy of this process. Raises `EOFError` if that fails."""
     reading, writing = os.pipe()
     sys.stdout.flush()

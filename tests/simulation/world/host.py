@@ -1,7 +1,5 @@
 """A simulated computer: everything that outlasts its processes."""
 
-from __future__ import annotations
-
 from simulation.world.files import FileSystem
 from simulation.world.network import Network
 

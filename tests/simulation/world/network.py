@@ -1,7 +1,5 @@
 """The links between hosts. They lose and reorder datagrams, and delay the bytes of connections."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The loop has only the methods that agents use. Others raise `AttributeError`, which fails the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import traceback
@@ -12,12 +10,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, copy_context
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from simulation.world.host import Host
 from simulation.world.sockets import SocketCalls
-
-T = TypeVar("T")
 
 
 class Callback:
@@ -181,13 +177,13 @@ class Process(SocketCalls):
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self.loop)
 
-    def create_task(self, coroutine: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+    def create_task[T](self, coroutine: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         task = _Task(coroutine, self, **options)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task without an owner. If it raises, the run fails."""
         task = self.create_task(coroutine)
         task.add_done_callback(lambda _: task.cancelled() or task.result())

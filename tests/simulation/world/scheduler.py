@@ -1,7 +1,5 @@
 """The true time of a run, and the order in which everything happens."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Bound sockets, and the event loop's methods for the network. IPv4 only."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """TCP connections: bytes arrive in order, and a lost segment is sent again after a growing wait."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import errno

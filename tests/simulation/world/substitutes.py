@@ -3,8 +3,6 @@
 Everything else reaches an agent as an argument, as a plugin or through its event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import io

@@ -1,7 +1,5 @@
 """Certificate authorities and gossip keys for tests."""
 
-from __future__ import annotations
-
 import itertools
 from base64 import b64encode
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Releases and reads of configurations, through an agent with access control."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -8,8 +8,6 @@
 that does not start with a slash is below `/v1/`. Its token is `ROOT`, unless the test gives one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

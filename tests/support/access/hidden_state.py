@@ -4,8 +4,6 @@ The hidden rows lie wherever a query could meet them: as instances of the token'
 nodes, as other services on its node, as keys beside its key, and as records of their own.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """An issuer of JWTs with a new key, for tests of login."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

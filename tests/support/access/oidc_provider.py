@@ -1,7 +1,5 @@
 """The certified OpenID provider of the npm package `oidc-provider`."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A row has several owners if each of them may change it. For example, whoever may
 remove it with all its services, and so end its sessions and free their locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

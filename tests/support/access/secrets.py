@@ -1,7 +1,5 @@
 """Secrets of releases, for tests that need something encrypted in the state."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Agents in the event loop of a test that form clusters, and callers of their server ports."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode
 from collections.abc import AsyncIterator, Mapping

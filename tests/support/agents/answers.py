@@ -1,7 +1,5 @@
 """Counts the instances of the service `web` that real agents return."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Runs commands in the test's process. A process of their own would cost a third of a second."""
 
-from __future__ import annotations
-
 import io
 import os
 from contextlib import redirect_stderr, redirect_stdout

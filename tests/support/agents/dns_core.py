@@ -4,13 +4,11 @@ text.
 A section is a list of lines `owner ttl TYPE data`, in the order of the packet.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 import dns.name
 import dns.rdata
@@ -39,8 +37,6 @@ from registry.features.queries import plugin as queries
 from registry.state.base import Query, ReadOptions, ReadResult
 from support.agents.state import Replica
 
-T = TypeVar("T")
-
 #: The time of all questions. It becomes the SOA serial number, so it must be easy to recognize.
 NOW_S = 1_700_000_000
 
@@ -59,7 +55,7 @@ class _Caller:
     token: str = ""
     views: None = None  # reads in the default mode use none
 
-    async def read(self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
+    async def read[T](self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
         return ReadResult(index=1, value=self.replica.ask(query))
 
 

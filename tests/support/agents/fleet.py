@@ -1,7 +1,5 @@
 """Three servers and many client agents with services, checks and a watch, as real processes."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Builds servers that run without an agent."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

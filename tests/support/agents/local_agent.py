@@ -1,7 +1,5 @@
 """The services and checks of an agent without the rest of the agent, for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

@@ -1,10 +1,7 @@
 """Runs one probe of a check, as an agent does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from typing import TypeVar
 
 from registry.agent.checks.base import CheckContext, NeedsContext
 from registry.agent.checks.probes import Probes
@@ -17,10 +14,8 @@ from registry.values.text.durations import SECOND
 from support.agents.local_agent import make_local
 from support.timing.manual_clock import ManualClock
 
-R = TypeVar("R")
 
-
-def bound(runner: R, dialer: Dialer, scripts: Scripts | None = None) -> R:
+def bound[R](runner: R, dialer: Dialer, scripts: Scripts | None = None) -> R:
     """Return the runner, after it has received its context."""
     if isinstance(runner, NeedsContext):
         local = make_local(ManualClock())
@@ -30,7 +25,7 @@ def bound(runner: R, dialer: Dialer, scripts: Scripts | None = None) -> R:
 
 
 @contextmanager
-def with_runner(runner: R) -> Iterator[R]:
+def with_runner[R](runner: R) -> Iterator[R]:
     """Like `bound`, for a runner of programs. The runner ends with the block."""
     with closing(Dialer()) as dialer, closing(Scripts()) as scripts:
         yield bound(runner, dialer, scripts)

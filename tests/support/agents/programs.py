@@ -1,7 +1,5 @@
 """Programs that follow their configuration and send heartbeats, as tasks beside a real agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 For tests that kill servers: `python -m support.agents.server_process --help`.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 from pathlib import Path

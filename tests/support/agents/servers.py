@@ -5,8 +5,6 @@ Killing a server cancels its tasks and closes its sockets, as a crash does. Afte
 continues with the same store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Mapping, Sequence

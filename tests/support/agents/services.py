@@ -3,8 +3,6 @@
 `fields` are further fields of the service, spelled as in the API: `Port=80, Tags=["blue"]`.
 """
 
-from __future__ import annotations
-
 from registry.client import Client
 
 

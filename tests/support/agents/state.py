@@ -1,11 +1,9 @@
 """One replica of the state in memory, driven by the test: takes commands, returns results."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
@@ -19,8 +17,6 @@ from registry.state.topics import Topic, feed_topic
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
 from registry.storage.store import Reader, Store
-
-T = TypeVar("T")
 
 #: The initial time of a replica: milliseconds since 1970, a day in 2023.
 START_MS = 1_700_000_000_000
@@ -39,7 +35,7 @@ class Replica:
     def index(self) -> int:
         return self.machine.applied_index
 
-    def apply(self, command: Command[T]) -> T | Refused:
+    def apply[T](self, command: Command[T]) -> T | Refused:
         """Stamp one command, apply it at the next index, and return its result."""
         result: T | Refused = self.apply_all([command])[0]
         return result

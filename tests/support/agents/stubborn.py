@@ -1,7 +1,5 @@
 """A shell script with descendants that are hard to end, for tests that nothing is left behind."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Judges the warnings and errors that agent processes log during a procedure or a fault."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Connects Raft drivers in one process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

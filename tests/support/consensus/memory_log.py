@@ -1,7 +1,5 @@
 """A stored Raft log in memory: the simplest correct `LogReader`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from registry.errors import LocalProtocolError

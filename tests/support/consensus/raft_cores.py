@@ -9,8 +9,6 @@ unsynced writes. Every message is checked when it is sent: what it promises must
 For random schedules, see the simulation (`tests/simulation`).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

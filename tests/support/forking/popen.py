@@ -9,8 +9,6 @@ A program gets a new interpreter if a fork would differ from it:
 * its test or file has the marker `fresh_interpreter`, or runs in a campaign.
 """
 
-from __future__ import annotations
-
 import ctypes
 import inspect
 import os

@@ -4,8 +4,6 @@ Its standard input is a unix socket. For each request on it, a fork continues as
 `python -m registry`, and the answer is the fork's process id. The server ends with the socket.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import io

@@ -1,7 +1,5 @@
 """Calls the methods of the Consul bridge in process, without a connection."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 skipped when it makes its first agent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Writes snapshot files in Consul's format, with records that a test chooses."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

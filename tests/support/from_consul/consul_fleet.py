@@ -1,7 +1,5 @@
 """A Consul fleet with ACLs, gossip key and TLS, and the servers of the registry that replace it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator, Sequence

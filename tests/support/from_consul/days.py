@@ -4,8 +4,6 @@ Each node has an instance of `web` and holds a lock. A node's address names both
 is a set of addresses. Nothing here asks which of the two products runs.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

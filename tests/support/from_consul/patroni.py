@@ -4,8 +4,6 @@
 agent who the primary is: each tries its own PostgreSQL all the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """An agent with each kind of record: those of a real Consul's snapshot, and odd ones of our own."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """An operator who moves a `Fleet` to the registry and back, as `from-consul.md` says."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compresses gossip to the same bytes as Consul. The registry itself only decompresses."""
 
-from __future__ import annotations
-
 from registry.membership.fields import pack
 from registry.membership.swim.wire import MessageType
 

@@ -4,8 +4,6 @@ One seed determines the run. `support.gossip.serf_pool` only imitates the lower 
 real SWIM core sends the messages of the real Serf core, in real packets.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The settings of both gossip layers for each kind of pool in tests (gossip.md, section 14)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec.structs import replace

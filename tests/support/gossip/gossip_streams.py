@@ -1,14 +1,9 @@
 """Passes the messages of streams to a gossip core at once, where the shell takes several steps."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import TypeVar
 
 from registry.membership.pool_core import PoolCore
 from registry.membership.swim.core import SwimCore
-
-T = TypeVar("T")
 
 
 def receive_stream_request(core: SwimCore | PoolCore, data: bytes, now_ms: float) -> bytes | None:
@@ -18,7 +13,7 @@ def receive_stream_request(core: SwimCore | PoolCore, data: bytes, now_ms: float
     return answer.encode() if answer is not None else None
 
 
-def result_of(steps: Generator[None, None, T]) -> T:
+def result_of[T](steps: Generator[None, None, T]) -> T:
     while True:
         try:
             next(steps)

@@ -1,7 +1,5 @@
 """What must hold for the tables of a SWIM core."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from registry.membership.swim.broadcast import TransmitQueue

@@ -1,7 +1,5 @@
 """A gossip pool that tests fill themselves, and members for it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 

@@ -5,8 +5,6 @@ when the test says so. So transcripts show the behaviour of the Serf layer alone
 command is the output of the cores.
 """
 
-from __future__ import annotations
-
 import random
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Sequence

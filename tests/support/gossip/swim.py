@@ -6,8 +6,6 @@ overloaded machine: its packets wait in its sockets. One seed determines all ran
 run is repeatable.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

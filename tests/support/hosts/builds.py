@@ -1,7 +1,5 @@
 """Further builds of an archive, and the steps of `upgrade.md` that move a host between builds."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Certificates for the programs beside the cluster, from the authority of `registry init`."""
 
-from __future__ import annotations
-
 from support.hosts.installation import Installation
 from support.hosts.lab import Host
 

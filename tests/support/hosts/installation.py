@@ -1,7 +1,5 @@
 """A cluster of three servers and a client agent, installed by the commands of `install.md`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Programs for the hosts that Debian lacks, or builds without a part that a recipe needs."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

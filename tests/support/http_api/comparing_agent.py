@@ -5,8 +5,6 @@
 The log gets a line for each comparison: "same", or the request and both answers.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 from copy import copy

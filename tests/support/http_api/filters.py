@@ -1,7 +1,5 @@
 """Compiles filters without an event loop."""
 
-from __future__ import annotations
-
 from registry.http.requests.filter import filter_errors
 from registry.server.reading.filters import Predicate, compile_expression
 

@@ -1,7 +1,5 @@
 """The state that a client of `/v1/stream` builds from the events it receives."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.client.event_stream import StreamEvent

@@ -1,7 +1,5 @@
 """A reverse proxy that serves an agent under a path prefix, and nothing outside of it."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator, Mapping

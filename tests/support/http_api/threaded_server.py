@@ -1,7 +1,5 @@
 """An HTTP server for the services that tests imitate."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from http.server import ThreadingHTTPServer
 from ssl import SSLError

@@ -1,16 +1,11 @@
 """HTTP on a raw socket, for requests that no client library would send."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from registry.errors import RegistryError
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +73,7 @@ class Wire:
             return True
 
 
-async def outcome_of(work: Awaitable[T]) -> T | RegistryError:
+async def outcome_of[T](work: Awaitable[T]) -> T | RegistryError:
     """Return the result or the error, so that the task of `work` does not end its group."""
     try:
         return await work

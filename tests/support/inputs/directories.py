@@ -1,7 +1,5 @@
 """Reads a directory of configuration files as a release does, but without an agent."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

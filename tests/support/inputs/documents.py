@@ -1,7 +1,5 @@
 """Short ways to make the sources of a merge, and to look at its result."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.features.appconfig.documents.merging import merge

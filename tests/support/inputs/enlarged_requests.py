@@ -3,8 +3,6 @@
 The fields come from the operation's schema in the OpenAPI document, and from the request itself.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

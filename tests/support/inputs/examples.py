@@ -1,7 +1,5 @@
 """A history with examples of every command. Add those of a new family to `families`."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

@@ -4,14 +4,12 @@ Any client of the server port can send such values. Names and ids often match a 
 test creates first, so that many commands find existing objects.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import typing
 from enum import Enum
 from types import UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union
+from typing import Annotated, Any, Literal, Union
 
 import msgspec
 from hypothesis import HealthCheck, Phase, given, settings
@@ -24,8 +22,6 @@ from registry.state.kv import KvDeleteTree, KvSet
 from registry.state.sessions import SessionCreate
 from registry.values.catalog import Check, Service
 from support.agents.state import Replica
-
-T = TypeVar("T")
 
 NODES = ("n1", "n2")
 SERVICES = ("web", "api")
@@ -125,7 +121,7 @@ def some_state() -> Replica:
     return replica
 
 
-def drawn(strategy: st.SearchStrategy[T], count: int) -> list[T]:
+def drawn[T](strategy: st.SearchStrategy[T], count: int) -> list[T]:
     """Return about `count` generated values, for tests that cannot run once per value."""
     found: list[T] = []
 

@@ -5,8 +5,6 @@ here. The catalog, keys, sessions, releases and access control affect each other
 random histories instead (`random_commands`, `random_acl`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The largest requests for each operation of an OpenAPI document: at the limits, and beyond."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

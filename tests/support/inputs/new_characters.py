@@ -3,8 +3,6 @@
 The variants are generated from the types, so they cover each text of each command.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator

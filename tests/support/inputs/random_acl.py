@@ -1,7 +1,5 @@
 """Random commands of access control on a few ids and names, so that they affect each other."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

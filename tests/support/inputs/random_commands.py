@@ -6,8 +6,6 @@ chosen to collide: some differ only in letter case, and some node ids begin with
 node.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from hashlib import sha256

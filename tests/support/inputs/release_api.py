@@ -1,7 +1,5 @@
 """Short forms of the requests that tests of releases send to a `Guarded` agent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

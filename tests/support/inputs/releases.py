@@ -1,7 +1,5 @@
 """Releases as the log has them, for tests of the state. They need no leader and no sandbox."""
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections.abc import Mapping, Sequence

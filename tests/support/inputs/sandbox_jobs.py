@@ -1,7 +1,5 @@
 """Functions for tests of the sandbox. A child imports this module, so it has few imports."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

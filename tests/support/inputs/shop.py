@@ -5,8 +5,6 @@ Tests and screenshots of the web UI need realistic content:
     shop.fill(agent.client)
 """
 
-from __future__ import annotations
-
 import json
 
 from registry.client import Client, key_path

@@ -4,8 +4,6 @@ Each function `of_*` in this package is a rule. A server runs none: they read th
 an operator must be able to restore a backup that a bug has left with a stale row.
 """
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterable

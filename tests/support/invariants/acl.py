@@ -1,7 +1,5 @@
 """What must hold for the tables of access control."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.characters import fold

@@ -1,7 +1,5 @@
 """What must hold for the tables of the config server."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from registry.api_objects.rollouts import State

@@ -1,7 +1,5 @@
 """What must hold for the tables of the catalog."""
 
-from __future__ import annotations
-
 from registry.state.base import max_index
 from registry.state.catalog import coordinates, history, records
 from registry.state.catalog.commands import connect_destination

@@ -1,7 +1,5 @@
 """What must hold for the tables of the smaller features."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from registry.features.console.state import availability, times

@@ -1,7 +1,5 @@
 """What must hold for the tables of keys, sessions and the cluster."""
 
-from __future__ import annotations
-
 from registry.state import (
     authority,
     cluster,

@@ -1,22 +1,20 @@
 """Assertions about the rows of one table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from registry.state.tables import Table, rows_under
 from registry.storage.store import Reader
 
-T = TypeVar("T", bound=msgspec.Struct)
-
 #: The parts of a key in a `Table`.
 Parts = tuple[str, ...]
 
 
-def assert_keyed(reader: Reader, table: Table[T], key_of: Callable[[T], Parts]) -> dict[Parts, T]:
+def assert_keyed[T: msgspec.Struct](
+    reader: Reader, table: Table[T], key_of: Callable[[T], Parts]
+) -> dict[Parts, T]:
     """Assert that each record is stored under its own key, and return the records by key."""
     records = {}
     for row, raw in rows_under(reader, table.prefix):
@@ -27,7 +25,9 @@ def assert_keyed(reader: Reader, table: Table[T], key_of: Callable[[T], Parts]) 
     return records
 
 
-def assert_index(reader: Reader, table: Table[T], expected: Iterable[tuple[Parts, T]]) -> None:
+def assert_index[T: msgspec.Struct](
+    reader: Reader, table: Table[T], expected: Iterable[tuple[Parts, T]]
+) -> None:
     """Assert that a table has exactly these rows, and that no two of them share a key."""
     wanted = [(table.key(*parts), record) for parts, record in expected]
     assert_keys(reader, table.prefix, (key.removeprefix(table.prefix) for key, _ in wanted))

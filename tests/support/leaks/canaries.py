@@ -4,8 +4,6 @@ A *site* is one object of each kind. Templates refer to its names as `<key>`, `<
 Each name ends in twelve random hex digits, its *canary*.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

@@ -1,7 +1,5 @@
 """A cluster with access control, a key for secrets and an audit log, in threads of the test."""
 
-from __future__ import annotations
-
 import os
 import sys
 from base64 import b64encode

@@ -3,8 +3,6 @@
 The names in angle brackets are those of `canaries`; `<agent>` is the agent that is asked.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from support.leaks import canaries

@@ -1,7 +1,5 @@
 """Decides what rules allow, as compatibility.md describes them and without `registry.acl`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

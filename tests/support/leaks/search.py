@@ -4,8 +4,6 @@ Only forbidden writes are sent, so the cluster must look the same afterwards. Ea
 with the same prefix that does not exist: a forbidden read must not tell the two apart.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from base64 import b64decode

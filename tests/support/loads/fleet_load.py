@@ -3,8 +3,6 @@
 The load knows the agents only by address, so it goes on when another program takes their ports.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading
@@ -67,7 +65,7 @@ def resolve(agent: AgentProcess, service: str) -> set[str] | str:
             ignore_unexpected=True,
             ignore_errors=True,
         )
-    except (dns.exception.Timeout, OSError):
+    except dns.exception.Timeout, OSError:
         return "no answer"
     if answer.rcode() == dns.rcode.SERVFAIL:
         return "SERVFAIL"

@@ -1,7 +1,5 @@
 """More applications for `fleet_load`: readers of health, and users of revoked tokens."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -5,8 +5,6 @@ that also leave a *receipt*, a new key that they set twice with different values
 lost, its receipt is missing. If it is applied twice, the receipt's two indexes differ.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

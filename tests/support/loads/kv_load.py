@@ -5,8 +5,6 @@ connection or answers with a server error. An acknowledged write must never be l
 read must never return an older value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -17,8 +17,6 @@ memories", 1997, for unique values). This needs only a sort, while the general s
 exponential; `tests/unit/testing` compares the two.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A client that records histories of keys, locks, sessions and transactions, on any transport."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """A light, steady load on a cluster that records the duration of every request."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 import time

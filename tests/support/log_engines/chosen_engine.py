@@ -1,7 +1,5 @@
 """`REGISTRY_LOG_ENGINE=postgres` or `etcd` moves the tests that use this module to that engine."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import uuid

@@ -1,7 +1,5 @@
 """Real log engines for tests, with their plugins from this repository."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 It has a warning while the file `unsafe` exists.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from registry.testing.process import AgentProcess

@@ -1,7 +1,5 @@
 """A TCP relay on loopback, for tests of a client that loses its connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

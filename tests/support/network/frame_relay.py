@@ -14,8 +14,6 @@ input.
 Node N (from 1) has the MAC address 02:00:00:00:00:N, so the relay need not learn addresses.
 """
 
-from __future__ import annotations
-
 import argparse
 import array
 import fcntl

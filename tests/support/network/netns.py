@@ -16,8 +16,6 @@ Names of namespaces contain the process id. So parallel test workers do not coll
 run deletes what a killed run left behind.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

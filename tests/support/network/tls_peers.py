@@ -1,7 +1,5 @@
 """HTTPS servers with good, dated and bad TLS, and who should accept each."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Lets the nodes of a `NamespaceNetwork` reach a server on this machine, whatever their cables."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

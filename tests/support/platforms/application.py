@@ -5,8 +5,6 @@ application.py RELEASE seed     stores what `probe` expects
 application.py RELEASE probe    fails unless all works; prints the voters and the nodes
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -4,8 +4,6 @@ They are installed once, with the usual tools of their registries, into `clients
 environment. If a tool or the network is missing, their tests are skipped with the reason.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

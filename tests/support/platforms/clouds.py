@@ -1,7 +1,5 @@
 """Stand-ins for clouds on loopback: moto for AWS, and a stub for any other API."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """A git host on loopback: git's own `http-backend`, behind a password."""
 
-from __future__ import annotations
-
 import base64
 import os
 import ssl

@@ -5,8 +5,6 @@ path. Without them, a test is skipped. No controller and no kubelet runs: pods n
 test writes EndpointSlices itself.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import ssl

@@ -3,8 +3,6 @@
 It is an imitation: paths, permissions, sockets and the event loop stay those of this machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Marks for tests that need what Linux has and macOS lacks."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -5,8 +5,6 @@ variables, volumes and user of its specification, a read-only root, and the entr
 This machine's programs stand for the image's. A Service's name resolves to its pods.
 """
 
-from __future__ import annotations
-
 import base64
 import ctypes
 import os
@@ -23,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -32,8 +30,6 @@ from registry.testing.process import wait_until
 from support.network.netns import NamespaceNetwork
 from support.platforms.kube import KubeApiServer
 from support.plugins.packages import REPOSITORY
-
-T = TypeVar("T")
 
 #: By kind and name.
 Objects = Mapping[tuple[str, str], Mapping[str, Any]]
@@ -111,7 +107,7 @@ class Kubelet:
         self._thread = ThreadPoolExecutor(1, initializer=_enter, initargs=(network.hosts[0],))
         self.pods: list[Pod] = []
 
-    def in_network(self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
+    def in_network[T](self, function: Callable[..., T], *arguments: Any, **keywords: Any) -> T:
         """Call a function in a thread that reaches the pods."""
         return self._thread.submit(function, *arguments, **keywords).result()
 

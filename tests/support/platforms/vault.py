@@ -1,7 +1,5 @@
 """A real Vault on loopback. `REGISTRY_TEST_VAULT` names the program; else it is on the path."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,16 +1,12 @@
 """A plugin that declares the given permissions, and lends its API to the test."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from registry.hooks import PluginContext, hookimpl
 from registry.plugin_api import Api, Rule
-
-T = TypeVar("T")
 
 EVERYTHING = (
     Rule("key", "write"),
@@ -41,7 +37,7 @@ class ActingPlugin:
     async def api(self) -> Api:
         return (await self.context()).api
 
-    def run(self, work: Callable[[Api], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
+    def run[T](self, work: Callable[[Api], Coroutine[Any, Any, T]]) -> asyncio.Future[T]:
         """Run `work` on the event loop of the plugin, which must have started."""
         context, loop = self._started.result(0)
         return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(context.api), loop))

@@ -3,8 +3,6 @@
 A function is named like "registry_start", "CheckType.create" or "CheckRunner.run".
 """
 
-from __future__ import annotations
-
 import inspect
 import typing
 from collections.abc import AsyncIterator, Callable, Iterator

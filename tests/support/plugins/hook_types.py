@@ -4,8 +4,6 @@ This code never runs. Each `type: ignore` names the error that mypy must report 
 strict mypy fails on an unused comment. The lambdas take their types from the hooks alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -5,8 +5,6 @@ shows that unused plugins change nothing. Other tests start faster without them,
 that they install themselves (`support.plugins.packages.install`).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """A plugin whose judge of rollouts answers what the test says."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A plugin whose check type and watch handler come from one function of a test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

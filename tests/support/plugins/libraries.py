@@ -5,8 +5,6 @@ it. Another plugin in a copy of `DIRECTORY` can call it too: `from .with_redis i
 plugins keep their files in the agent's working directory.
 """
 
-from __future__ import annotations
-
 import gzip
 import os
 import socket

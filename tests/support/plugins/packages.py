@@ -1,7 +1,5 @@
 """Install packages with pip, as users do, into directories for `PYTHONPATH`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

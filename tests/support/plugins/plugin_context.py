@@ -1,7 +1,5 @@
 """A plugin that hands its context to the test."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from registry.hooks import PluginContext, hookimpl

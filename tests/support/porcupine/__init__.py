@@ -4,8 +4,6 @@ https://github.com/anishathalye/porcupine does the search. `main.go` gives it a 
 and sessions.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path

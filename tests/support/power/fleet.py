@@ -1,7 +1,5 @@
 """A cluster of `registry init`, with TLS and access control, on four virtual machines."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

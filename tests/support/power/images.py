@@ -5,8 +5,6 @@ The first disk is `/opt`, read-only and shared: it has one directory for each bu
 The second disk is `/var/lib`, with the machine's configuration and its data directory.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -3,8 +3,6 @@
 A write without an answer may or may not have happened, so the ledger accepts both.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import os
@@ -113,7 +111,7 @@ class Ledger:
                 try:
                     for each in writes:
                         each(machine)
-                except (AgentUnreachable, ApiError):
+                except AgentUnreachable, ApiError:
                     continue
                 ready.add(machine)
 

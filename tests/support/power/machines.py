@@ -6,8 +6,6 @@ What the kernel had sent is kept, so the disk behaves like one without a volatil
 qemu emulates the processor. That is slow, but needs no KVM, which many virtual hosts lack.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

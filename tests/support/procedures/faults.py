@@ -1,7 +1,5 @@
 """Faults that end by themselves, and mistakes that last until the operator corrects them."""
 
-from __future__ import annotations
-
 import shutil
 
 from registry.cli.commands.local import new_gossip_key

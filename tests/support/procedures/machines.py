@@ -1,7 +1,5 @@
 """What a sequence needs from its hosts, and real processes that provide it."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys
@@ -64,7 +62,7 @@ class Processes:
         question = dns.message.make_query(f"{service}.service.consul", "A")
         try:
             reply = dns.query.udp(question, host.address, timeout=3, port=8600)
-        except (OSError, dns.exception.Timeout):
+        except OSError, dns.exception.Timeout:
             return None
         return [str(record) for rows in reply.answer for record in rows]
 

@@ -1,7 +1,5 @@
 """The procedures of `operations.md`, `encryption.md` and `engines.md`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

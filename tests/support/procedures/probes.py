@@ -1,7 +1,5 @@
 """What users see of a cluster. No probe reads a verdict of the registry about itself."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Callable, Iterable

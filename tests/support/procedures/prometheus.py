@@ -1,7 +1,5 @@
 """A real Prometheus with the files of examples/deploy/monitoring, at a faster pace."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """One sequence of procedures and faults, and the judgement after each step."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """A cluster from `registry init`, the operator's shell, and what the cluster must contain."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

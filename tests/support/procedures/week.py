@@ -1,7 +1,5 @@
 """What happens to the services and the clients of a cluster in an ordinary week."""
 
-from __future__ import annotations
-
 import os
 from unittest.mock import patch
 

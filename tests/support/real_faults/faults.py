@@ -4,8 +4,6 @@ A fault of the network can overlap with faults of processes, if each of these ha
 Only the disk faults must begin in a working cluster: their proof needs a write to the disk.
 """
 
-from __future__ import annotations
-
 import random
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """A self-contained HTML page with the faults, leaders, operations and latencies of a run."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

@@ -1,7 +1,5 @@
 """What a test does differently in a campaign (`make campaign`, `campaigns.py`)."""
 
-from __future__ import annotations
-
 import os
 
 #: Set in campaigns only. 1 is the full size; 0 keeps the size of `make test`.

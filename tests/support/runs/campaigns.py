@@ -6,8 +6,6 @@ SCALE multiplies the size that is listed below; the default is 1. ARGS go to pyt
 simulator or the mutations. Campaigns also check limits of time, so they want an idle machine.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import random

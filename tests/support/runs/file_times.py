@@ -3,8 +3,6 @@
 A line has the seconds, fixtures included, and the path. `.ci/run` prints the slowest.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from pathlib import Path

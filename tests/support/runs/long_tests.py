@@ -7,8 +7,6 @@ A test that is not listed runs, so a new test always runs, and a stale list cost
 with the marker `always` runs although it is listed.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Generator

@@ -3,8 +3,6 @@
 In a fresh clone they first compile every module, and pytest-xdist prints nothing meanwhile.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from itertools import count

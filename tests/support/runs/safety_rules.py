@@ -5,8 +5,6 @@ core has no switches for that. `without("R-31")` takes the source text of the fu
 the rule, changes it as `RULES` says, and lets all cores of this process run the changed text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import CodeType
@@ -33,8 +31,15 @@ def without(*rules: str) -> Iterator[None]:
 
 def _compile(function: Any, source: str) -> CodeType:
     module = compile(source, f"{function.__qualname__}, changed", "exec")
-    codes = [each for each in module.co_consts if isinstance(each, CodeType)]
-    return next(code for code in codes if code.co_name == function.__name__)
+    return next(code for code in _codes_in(module) if code.co_name == function.__name__)
+
+
+def _codes_in(outer: CodeType) -> Iterator[CodeType]:
+    """The code of a generic function is inside the code that makes its type parameters."""
+    for each in outer.co_consts:
+        if isinstance(each, CodeType):
+            yield each
+            yield from _codes_in(each)
 
 
 def _run(codes: dict[Any, CodeType]) -> None:

@@ -5,8 +5,6 @@ Campaigns set `REGISTRY_SEED=random` to find new cases. A failing test prints it
 variable of that test to replay it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

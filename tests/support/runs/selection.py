@@ -12,19 +12,14 @@ than most selections take to run.
 With `REGISTRY_REQUIRE_PROGRAMS=1`, as in CI, a test fails if it is skipped for a missing program.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Generator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
 from support.runs.campaign import IS_CAMPAIGN
-
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 REQUIRE_PROGRAMS = "REGISTRY_REQUIRE_PROGRAMS"
 
@@ -108,7 +103,7 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return _judge_skip((yield))
 
 
-def _judge_skip(report: Report) -> Report:
+def _judge_skip[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     if os.environ.get(REQUIRE_PROGRAMS) and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2]
         if not any(accepted in reason for accepted in ACCEPTED_SKIPS):

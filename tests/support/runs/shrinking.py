@@ -3,8 +3,6 @@
 Shrinking takes minutes without any output, while the failure itself is known within a second.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Generator
 

@@ -13,8 +13,6 @@ A block has commands, `----`, and the output up to the next empty line. With rew
 actual output replaces the expected one in the file; review it before you commit it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -3,8 +3,6 @@
 So the live data stays the same, and whatever grows is something that an agent remembers.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 For each new token, the agent keeps 32 KiB in memory and on disk, and reads all that it has kept.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The samples of a soak as an SVG picture: a panel for each measure, a line for each agent."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -6,8 +6,6 @@
 the replicated state contains, so all servers of a cluster must start in this way.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 

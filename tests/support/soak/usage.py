@@ -1,7 +1,5 @@
 """Measures what an agent uses, and decides whether that has levelled off."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -48,7 +46,7 @@ def gauges_of(agent: AgentProcess) -> dict[str, float]:
 def usages_of(agents: Sequence[AgentProcess], round_costs: Sequence[float]) -> list[Usage]:
     # First, because a server's metrics run self-checks, which start plugin workers on all servers.
     threads = [_process_of(each).num_threads() for each in agents]
-    return list(map(_usage_of, agents, round_costs, threads))
+    return list(map(_usage_of, agents, round_costs, threads, strict=False))
 
 
 def _usage_of(agent: AgentProcess, round_cost: float, threads: int) -> Usage:

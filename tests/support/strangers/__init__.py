@@ -5,8 +5,6 @@ closes its connections. The calling test then checks whether the cluster is stil
 `server_port`, `gossip`, `dns` and `http` ends with the list of its attacks.
 """
 
-from __future__ import annotations
-
 import random
 import socket
 import time

@@ -1,7 +1,5 @@
 """Attacks on the DNS port."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

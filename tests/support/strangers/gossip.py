@@ -1,7 +1,5 @@
 """Attacks on the LAN gossip port, over UDP and TCP."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """Attacks on the HTTP port. The fuzz test covers requests that the API documentation allows."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Attacks on the server port, which servers and client agents use for RPC."""
 
-from __future__ import annotations
-
 import random
 import socket
 import struct

@@ -1,7 +1,5 @@
 """A clock that only tests advance; implements `registry.agent.clock.Clock`."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

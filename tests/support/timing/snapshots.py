@@ -1,7 +1,5 @@
 """Delays the snapshots that servers in this process send to each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

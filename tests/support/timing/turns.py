@@ -7,8 +7,6 @@ a thread. Time that the agent's threads spent waiting for a processor is subtrac
 machine causes it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import socket

@@ -1,7 +1,5 @@
 """Waits for conditions without an event. `registry.testing.process.wait_until` needs no loop."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Measures what code costs without a clock, so that a busy machine does not change the result."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

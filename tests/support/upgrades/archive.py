@@ -1,7 +1,5 @@
 """The archive for hosts, for the campaigns that run it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

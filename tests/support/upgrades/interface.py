@@ -3,8 +3,6 @@
 A line of the record is a thing and its parts, such as a route and its parameters.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable, Iterator
 from importlib import import_module

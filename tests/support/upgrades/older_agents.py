@@ -4,8 +4,6 @@ The agent does not send a new field of a response, so that field needs a default
 reject a new field of a request, so the command sends that field only if it is set.
 """
 
-from __future__ import annotations
-
 import pkgutil
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Servers in the test's process whose data has the feature level of an older version."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any

@@ -3,8 +3,6 @@
 The program reads the argument of `replay` from its input, and writes the result, as MessagePack.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from hashlib import sha256

@@ -5,8 +5,6 @@ Then each struct has a line with its form and its fields. `@Name` refers to such
 a label: the comparison follows the fields from the roots, so a class may move or get another name.
 """
 
-from __future__ import annotations
-
 import enum
 import pkgutil
 import re

@@ -4,8 +4,6 @@ Bytes are escaped as in URLs. The store is kept twice: as its pairs, and as the 
 which a later version of that library must still open.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import tarfile
@@ -188,7 +186,7 @@ def _like(new: Any, old: Any) -> Any:
         kept = (key for key in new if key in old or not key[0].isupper())
         return {key: _like(new[key], old.get(key)) for key in kept}
     if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
-        return list(map(_like, new, old))
+        return list(map(_like, new, old, strict=False))
     is_reworded = isinstance(old, str) and new == level_3.reason_of(State.APPLIED, old, "").text("")
     return old if is_reworded else new
 

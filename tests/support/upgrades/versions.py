@@ -1,7 +1,5 @@
 """Versions for real agents: former ones, the present one, and a pretended next one."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil
@@ -34,6 +32,7 @@ FORMER_VERSIONS = {
     "0.11.0": ("9526afea5", 3),
     "0.12.0": ("77a5cc41b", 4),
     "0.13.0": ("34c957087", 5),
+    "0.14.0": ("19df55771", 6),
 }
 PREVIOUS_VERSION = list(FORMER_VERSIONS)[-1]
 

@@ -10,8 +10,6 @@ A block without such a mark is typed or saved by `terminal.follow`, or it is `te
 shows output. `terminal.py` describes the other marks.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator, Mapping

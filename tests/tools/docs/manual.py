@@ -5,8 +5,6 @@ and every file that they lead to into one folder, and corrects the links. Zensic
 site from that folder, and fails on a link to a page or a heading that does not exist.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ The whole references are too large to commit, so a file has one line for each en
 their types are there in full, and so is each entry that a page of the manual links to.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

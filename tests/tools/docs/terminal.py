@@ -15,8 +15,6 @@ Comments on the lines before a block change how it is typed:
     <!-- keeps running: REASON -->  the last command does not end, so it becomes a background job
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -16,8 +16,6 @@ Python looks for `pyvenv.cfg` one directory above its executable, so no executab
 pip does not use the link, because it needs PYTHONPATH to build a package.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -6,8 +6,6 @@ Each wheel is built from a copy of its sources. setuptools would otherwise add w
 build has left in `build/`, such as a module that has since been deleted.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -7,8 +7,6 @@ changes are compared with these records, which is how the tests know what needs 
 Development versions, such as 1.2.0.dev0, are not recorded.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Rule texts, the permissions that they give, and the translation of legacy rules."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

@@ -1,7 +1,5 @@
 """The ways to ask about a right agree with each other, through each wrapper of permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

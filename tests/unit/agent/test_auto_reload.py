@@ -1,7 +1,5 @@
 """`auto_reload_config`: edits of configuration files and certificates apply by themselves."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """An empty server with `-bootstrap` looks for a cluster at its join addresses."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A plugin that cannot load and a watch that keeps failing are reported, as a faulty file is."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

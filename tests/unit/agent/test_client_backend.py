@@ -1,7 +1,5 @@
 """A client agent: which server it uses, and how it handles failures."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """The file in which a client agent remembers its cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

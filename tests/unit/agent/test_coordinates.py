@@ -1,7 +1,5 @@
 """Writing this node's coordinate to the catalog."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Each file of definitions stands alone: a faulty file keeps its last good version."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The id of a node: a client agent stores it in a file, a server in its store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Joining other agents at the start, once or with retries."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What a server refuses when it opens its store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A plugin calls its own handler on a server. The server checks permissions, size and time."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Other users of the machine cannot read files with credentials or stored values."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from registry.testing.process import wait_until

@@ -1,7 +1,5 @@
 """A protection ends only when a setting turns it off (operations.md, "Turn off a protection")."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

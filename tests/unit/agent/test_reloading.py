@@ -1,7 +1,5 @@
 """Which parts of a running agent a reload touches."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

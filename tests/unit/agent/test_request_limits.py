@@ -1,7 +1,5 @@
 """`limits.request_limits`: what a server refuses, and what a client agent does then."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

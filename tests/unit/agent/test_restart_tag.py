@@ -1,7 +1,5 @@
 """What an agent tells the servers directly, because gossip may lose it or be late."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import AsyncMock, Mock
 

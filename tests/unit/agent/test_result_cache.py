@@ -1,7 +1,5 @@
 """The rules of `ResultCache`. The ages of `Cache-Control` are in `tests/unit/http`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

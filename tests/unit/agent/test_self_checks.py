@@ -1,7 +1,5 @@
 """The self-checks of whole agents, as the API, `status`, gauges and `ok-to-stop` show them."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

@@ -1,7 +1,5 @@
 """Saving a snapshot file."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import threading

@@ -1,7 +1,5 @@
 """A data directory knows its storage engine: a server finds its data, or changes nothing."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A server refuses an engine whose limits one client's request could exceed."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace

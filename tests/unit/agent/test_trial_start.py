@@ -1,7 +1,5 @@
 """A trial start that fails or hangs forbids the stop, and shows no output to the caller."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

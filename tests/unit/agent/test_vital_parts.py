@@ -1,7 +1,5 @@
 """What ends an agent, and with which cause. `simulation/test_supervision.py` has the other side."""
 
-from __future__ import annotations
-
 import asyncio
 from pkgutil import resolve_name
 from unittest.mock import patch

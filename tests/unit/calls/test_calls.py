@@ -1,7 +1,5 @@
 """The calls of agents as bytes. Agents of other versions must understand them."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import tempfile

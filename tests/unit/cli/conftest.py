@@ -1,7 +1,5 @@
 """Runs commands in this process, against a real agent or against prepared answers."""
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Iterator

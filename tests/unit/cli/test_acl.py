@@ -1,7 +1,5 @@
 """The `acl` commands, where the recorded conversations do not cover them."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Callable, Iterator

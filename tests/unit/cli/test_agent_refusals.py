@@ -1,7 +1,5 @@
 """`agent` refuses an invalid command line or configuration with one clear line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

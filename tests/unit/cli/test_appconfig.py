@@ -1,7 +1,5 @@
 """Starting, stopping, killing and restarting programs, and following the configuration."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

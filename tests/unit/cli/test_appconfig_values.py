@@ -1,7 +1,5 @@
 """What `appconfig exec` and `render` deliver from a real agent: references, nulls and remarks."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Invalid arguments and files cause one line on standard error, and never a traceback."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands for an agent and its cluster: members, rtt, keyring, operator, event, exec, debug."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

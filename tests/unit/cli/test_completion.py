@@ -1,7 +1,5 @@
 """Shell completion: the candidates, and the line in the shell's start file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

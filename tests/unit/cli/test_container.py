@@ -1,7 +1,5 @@
 """The first process of the image, tested without a container."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`registry docs`."""
 
-from __future__ import annotations
-
 import pydoc
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The tokens of an installation come back after a restore, and revoked ones do not."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

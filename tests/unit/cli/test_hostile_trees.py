@@ -3,8 +3,6 @@
 Each tree is the folder `config` of a clone. Files with `MARK` lie beside it, and above the clone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import os

@@ -1,7 +1,5 @@
 """The files of `registry init`. `tests/cluster/test_init.py` runs a cluster from them."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

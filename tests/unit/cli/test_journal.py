@@ -1,7 +1,5 @@
 """Under systemd, the journal gets the level of each line of an agent."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

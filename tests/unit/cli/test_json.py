@@ -1,7 +1,5 @@
 """`-format=json` of the commands that list or show something."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """`keyring` with an agent that encrypts gossip: a complete change of the key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

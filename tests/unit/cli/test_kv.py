@@ -1,7 +1,5 @@
 """`kv`: reading, writing, importing, exporting, and error messages."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

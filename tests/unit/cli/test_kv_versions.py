@@ -1,7 +1,5 @@
 """`kv history`, `rollback` and `purge`, against a real agent."""
 
-from __future__ import annotations
-
 import json
 import re
 

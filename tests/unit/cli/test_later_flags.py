@@ -1,7 +1,5 @@
 """The commands and flags that Consul has added since 1.8."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

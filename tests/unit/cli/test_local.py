@@ -1,7 +1,5 @@
 """The commands validate, plugins, services, catalog, maint, watch, config, login and others."""
 
-from __future__ import annotations
-
 import base64
 import json
 import signal

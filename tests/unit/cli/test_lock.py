@@ -1,7 +1,5 @@
 """`lock`: acquires a lock, runs a program, and leaves no keys or sessions behind."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

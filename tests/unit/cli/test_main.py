@@ -1,7 +1,5 @@
 """The command line as a whole: help, exit statuses, flags and unusual output streams."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import pty

@@ -1,7 +1,5 @@
 """`operator migrate`, and what the other commands and endpoints say about a log engine."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch

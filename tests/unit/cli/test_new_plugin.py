@@ -1,7 +1,5 @@
 """`plugins new` creates a package, and refuses invalid names."""
 
-from __future__ import annotations
-
 import ast
 import tomllib
 from pathlib import Path

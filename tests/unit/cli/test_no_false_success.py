@@ -1,7 +1,5 @@
 """A command that has not done all that it was asked to do fails, and says what it has done."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """A running program ends with its command, and a running check with its agent."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

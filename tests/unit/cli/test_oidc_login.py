@@ -1,7 +1,5 @@
 """Failures of `login -type=oidc`. tests/clients/test_oidc_provider.py has a whole login."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`status`, `health`, `why` and `timeline`, against an agent with access control."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Commands reach an agent that a reverse proxy serves under a path prefix."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterator

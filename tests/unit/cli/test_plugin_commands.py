@@ -1,7 +1,5 @@
 """A plugin's command has the usual connection flags, and a name that can be called."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`plugins list` and `plugins info`: the readable report about the plugins of an agent."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from pathlib import Path

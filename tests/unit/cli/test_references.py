@@ -1,7 +1,5 @@
 """The references that are made from the code: nothing is missing from them, and they are right."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from importlib import import_module

@@ -1,7 +1,5 @@
 """`registry release`: directories of files, and the commands with a real agent."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

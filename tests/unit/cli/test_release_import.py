@@ -1,7 +1,5 @@
 """`registry release import`: the values of a tree of keys are served unchanged."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path

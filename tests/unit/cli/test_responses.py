@@ -1,7 +1,5 @@
 """How the commands decode responses: those of other versions, and those of the wrong shape."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Signal handling of commands that run until they are interrupted."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

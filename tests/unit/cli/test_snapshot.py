@@ -1,7 +1,5 @@
 """`snapshot`: save, inspect and restore. Damaged files are detected."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """`snapshot` with pipes, devices and links in place of a file."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

@@ -1,7 +1,5 @@
 """`drain`, `undrain` and `weight`, and how `status` and `why` show their effect."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

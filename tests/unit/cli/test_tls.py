@@ -1,7 +1,5 @@
 """`registry tls`, and the flags with which a client uses its files."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

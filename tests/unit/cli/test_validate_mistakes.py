@@ -1,7 +1,5 @@
 """Mistakes that people make in files of definitions, as `validate` and an editor report them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

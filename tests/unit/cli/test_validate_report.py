@@ -1,7 +1,5 @@
 """The report of `registry validate`."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """The command line and the Python client, in a Python that lacks what Windows lacks."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A service's `address` with a port is accepted, with a warning that names `port`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A Consul client with `auto_config` keeps the settings that it has received."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Errors, warnings and the banner for the keys that protect the ports between agents."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -5,8 +5,6 @@ agent is created with, or cause a warning or an error that names the key. Keys t
 for example for each request, are in `SHOWN_BY` with the test that shows their effect.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import chdir

@@ -1,8 +1,6 @@
 """Effects of configuration keys that are read late: at the exit, for logs, requests or
 listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

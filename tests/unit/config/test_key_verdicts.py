@@ -1,7 +1,5 @@
 """Walks the table of the keys that do not simply work."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What today's Consul accepts is accepted, and a misspelled name gets a suggestion."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Any
 

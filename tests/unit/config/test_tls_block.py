@@ -1,7 +1,5 @@
 """The `tls` block: the keys of each listener, its defaults, and the former names."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from operator import attrgetter

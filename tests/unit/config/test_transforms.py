@@ -1,7 +1,5 @@
 """Plugins change service definitions before they are registered."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The address of the web UI, and the line about it in the banner."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.agent.process.banner import start_banner

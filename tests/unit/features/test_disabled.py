@@ -1,7 +1,5 @@
 """An agent works without any of its features, and a disabled feature is really off."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Without prepared queries and the mesh, an agent still applies and keeps their state."""
 
-from __future__ import annotations
-
 import dns.asyncquery
 import dns.message
 import dns.rcode

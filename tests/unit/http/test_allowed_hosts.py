@@ -1,7 +1,5 @@
 """Web pages of other sites cannot use an agent that serves only its own machine."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

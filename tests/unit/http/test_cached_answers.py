@@ -4,8 +4,6 @@ Data and permissions change at random. The test uses only the ports of the agent
 any design of the caches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid

@@ -1,7 +1,5 @@
 """Few costly writes are at work, and the others can be refused without an effect."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Keys of metadata may have dots."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from support.access.guarded import guarded_agent

@@ -1,7 +1,5 @@
 """Many connections together cannot take all files or all memory, and others still get through."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

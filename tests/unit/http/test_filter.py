@@ -1,7 +1,5 @@
 """The filter language: matches of expressions, and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

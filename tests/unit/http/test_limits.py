@@ -1,7 +1,5 @@
 """The table of limits holds on each way in, and what is stored stays readable and deletable."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Listening sockets that are open before the server starts: clients wait, or are disconnected."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import subprocess

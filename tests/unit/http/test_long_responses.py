@@ -1,7 +1,5 @@
 """Long responses are made in parts and in the background. Clients see no difference."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A deregistration at another agent than that of the registration."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.http.endpoints import misdirected

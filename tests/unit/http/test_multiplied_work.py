@@ -1,7 +1,5 @@
 """The work of a read is the sum of its request and its rows, not their product."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

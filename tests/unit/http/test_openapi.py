@@ -1,7 +1,5 @@
 """The API document: it is made from the routes, complete, and consistent with the handlers."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator, Iterator

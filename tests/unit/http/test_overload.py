@@ -1,7 +1,5 @@
 """What happens to a request that has to wait for its task."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

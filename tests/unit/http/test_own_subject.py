@@ -1,7 +1,5 @@
 """An unrelated write does not raise the index of a read, and a write to its subject does."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

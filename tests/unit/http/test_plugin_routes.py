@@ -1,7 +1,5 @@
 """The Starlette routes and mounted applications of plugins."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """Redirects and links stay under the prefix that a reverse proxy has removed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from urllib.parse import urljoin

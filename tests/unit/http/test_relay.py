@@ -1,7 +1,5 @@
 """`context.http`: the requests that a plugin makes for its clients."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque

@@ -1,7 +1,5 @@
 """The response cache and shared reads give each client the bytes that its own read would give."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

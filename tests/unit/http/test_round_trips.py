@@ -1,7 +1,5 @@
 """What a client writes with every field set comes back unchanged, on every path that shows it."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 from typing import Any

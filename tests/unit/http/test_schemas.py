@@ -1,7 +1,5 @@
 """Readers of bodies and fields of filters that follow from annotations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """What an agent says about itself: its ports, its product, its versions and its default policy."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry import __version__

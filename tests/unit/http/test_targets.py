@@ -1,7 +1,5 @@
 """A handler gets a frozen request whose datacenter and read options are resolved."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

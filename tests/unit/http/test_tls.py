@@ -1,7 +1,5 @@
 """TLS settings of the HTTPS API."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """`?cached` and blocking reads on a client agent, with a real server behind its views."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Addresses on the wire and in text."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.errors import RemoteProtocolError

@@ -1,7 +1,5 @@
 """The tags that describe an agent, and how a server is read from them."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Hostile gossip costs little time and memory, and a member stores none of its long values."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The work of a push/pull grows with the changes, not with the pool. These tests count calls."""
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The merge rules of the LAN and the WAN pool, and the tags that they check."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -4,8 +4,6 @@ of the wrong type.
 The functions come from the hook specifications, so the test fails until a new one is covered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import dataclasses

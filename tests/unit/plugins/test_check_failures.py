@@ -1,7 +1,5 @@
 """A target that is down makes a plugin's check critical, and is no failure of the plugin."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

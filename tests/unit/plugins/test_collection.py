@@ -1,7 +1,5 @@
 """Loading, ordering, isolating and reporting plugins."""
 
-from __future__ import annotations
-
 import logging
 import re
 import subprocess

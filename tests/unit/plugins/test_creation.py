@@ -1,7 +1,5 @@
 """How long a plugin takes to create a check or a watch handler does not change the outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """A check and a watch handler receive the value of their key as the type that they declare."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass

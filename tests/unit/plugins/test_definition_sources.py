@@ -1,7 +1,5 @@
 """A source of definitions that hangs or returns wrong values holds up no other file."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import date

@@ -1,7 +1,5 @@
 """A validator that fails refuses the write, and no caller's input switches a function off."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Sequence

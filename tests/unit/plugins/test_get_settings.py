@@ -1,7 +1,5 @@
 """Hooks without a context read the plugin's settings with `get_settings`, from their first call."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable

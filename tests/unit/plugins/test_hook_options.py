@@ -1,7 +1,5 @@
 """Each option of `@hookimpl` works as in pluggy, or is refused when the plugin is loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from types import SimpleNamespace

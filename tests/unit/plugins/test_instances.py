@@ -1,7 +1,5 @@
 """What a plugin creates for a check or a watch hangs alone, gets its data, and is closed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """Contributions run in the threads of their plugin, and their failures do not affect the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Discovery providers: how they are validated, refused, and kept from showing credentials."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The leader tasks and front ends of plugins, in a running agent."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import AbstractAsyncContextManager

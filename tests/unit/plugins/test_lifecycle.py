@@ -1,7 +1,5 @@
 """Plugins are started, informed about new settings, and stopped independently of each other."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The hook for log engines in a whole agent: its start, its reloads and its messages."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

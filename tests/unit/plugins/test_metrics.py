@@ -1,7 +1,5 @@
 """The metrics of a plugin arrive among the agent's, and are bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A plain check or handler keeps one thread. If an async function blocks, the agent says where."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

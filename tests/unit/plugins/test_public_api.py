@@ -1,7 +1,5 @@
 """What we ship uses only the public API, and uses every hook of it."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

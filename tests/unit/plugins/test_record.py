@@ -1,7 +1,5 @@
 """Calls into a plugin have a time limit and are counted. Only timeouts pause a function."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Reports show settings with their configuration names and without secrets."""
 
-from __future__ import annotations
-
 import datetime
 import enum
 from pathlib import Path

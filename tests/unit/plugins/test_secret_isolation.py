@@ -1,7 +1,5 @@
 """The isolation of key services."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

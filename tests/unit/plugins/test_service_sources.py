@@ -1,7 +1,5 @@
 """Service sources own the services that they list."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Sequence

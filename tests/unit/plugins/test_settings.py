@@ -1,7 +1,5 @@
 """The `plugins` section: the selection of plugins, and their settings as typed values."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A supervised task starts again after each failure, with growing pauses."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The threads of a plugin: where its functions run, and what happens if they hang."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Errors in a plugin are found before an agent needs it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A program and all its descendants end together."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

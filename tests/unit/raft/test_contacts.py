@@ -1,7 +1,5 @@
 """Presence in a log engine, and what a server concludes from it."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, patch
 

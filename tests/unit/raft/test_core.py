@@ -1,7 +1,5 @@
 """The contract of `RaftCore`: valid and invalid input, limits, and reports."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The Raft log on disk: append and truncate, reads, compaction, and damaged data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """The driver: one server on a real engine, and three servers in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The decision about a vote, as a table (R-14 to R-16, R-18)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

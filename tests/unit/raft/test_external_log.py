@@ -1,7 +1,5 @@
 """The rules of `ExternalLogCore` and `LeaseHolder`. Each test gives the engine's answers itself."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The inbox: its limits, and the input that one step takes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.raft.messages import AppendRequest, Entry, EntryKind, HeartbeatRequest

@@ -1,7 +1,5 @@
 """The core's view of the log: the tail and the stored part, conflicts, positions, snapshots."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

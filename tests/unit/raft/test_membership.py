@@ -1,7 +1,5 @@
 """Configurations, and the rules for changes that need only the list of servers (R-42)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

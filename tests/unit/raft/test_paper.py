@@ -3,8 +3,6 @@
 Each test paraphrases one rule and cites its section.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """The leader's view of a peer: states, windows, and stale replies."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.raft.progress import Inflight, Progress, ProgressState

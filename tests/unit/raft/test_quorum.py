@@ -1,7 +1,5 @@
 """Majority arithmetic, by table and by property."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Heartbeat rounds, the reads that they confirm, and the lease (R-35 to R-37)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The log explains each change of role in words."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

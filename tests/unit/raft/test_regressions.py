@@ -5,8 +5,6 @@ simulation. A test of a safety rule also runs without the rule, and must then sh
 Otherwise it would prove nothing.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Leaving out safety rules in this process (`support.runs.safety_rules`) and in a copy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

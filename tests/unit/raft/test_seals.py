@@ -1,7 +1,5 @@
 """The end of an era: seals under Raft, and servers that are in different eras."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Timeouts in ticks, and their dependence on `raft_multiplier`."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.raft.shell.settings import RaftSettings

@@ -1,7 +1,5 @@
 """Stored snapshots, and transfers over an unreliable link."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import zlib

@@ -16,8 +16,6 @@ Commands (servers are single letters):
     status | log-of a
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

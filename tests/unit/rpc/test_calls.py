@@ -1,7 +1,5 @@
 """RPC over real sockets: calls, cancellation, refusals, lost peers, and the pool's backoff."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Errors keep type, text and fields on the wire; unknown ones become the nearest known class."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

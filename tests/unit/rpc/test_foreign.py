@@ -1,7 +1,5 @@
 """Connections in the protocol of a plugin have the limits and the TLS of the server port."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

@@ -1,7 +1,5 @@
 """The protocol without a socket: which frames are sent, accepted and rejected."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Long computations in threads: results, cancellation and pauses."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

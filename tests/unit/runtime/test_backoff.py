@@ -1,7 +1,5 @@
 """The pause doubles up to its limit, and has jitter only from a generator that is passed in."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

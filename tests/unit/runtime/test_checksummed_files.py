@@ -1,7 +1,5 @@
 """A file and its checksum after crashes, upgrades and changes by hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

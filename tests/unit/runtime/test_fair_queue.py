@@ -1,7 +1,5 @@
 """Which loads count as overload, and whose requests are refused then."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from types import SimpleNamespace

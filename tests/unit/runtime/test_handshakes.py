@@ -1,7 +1,5 @@
 """TLS handshakes wait for their turn, on the HTTPS port and on the server port."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

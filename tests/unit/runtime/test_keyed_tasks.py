@@ -1,7 +1,5 @@
 """One task per item, while items are added, replaced and removed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The files that the connections of several ports hold together."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Only their owner can read files that contain secrets."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

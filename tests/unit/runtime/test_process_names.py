@@ -1,7 +1,5 @@
 """A check such as `pgrep python` or `pgrep -f registry` must not find our helper processes."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

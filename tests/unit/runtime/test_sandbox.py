@@ -1,7 +1,5 @@
 """The sandbox, with real child processes. A job that reads a named pipe runs until that closes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

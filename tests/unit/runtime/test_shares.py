@@ -1,7 +1,5 @@
 """Who loses when a budget is full, and whose call is next."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

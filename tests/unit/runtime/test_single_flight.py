@@ -1,7 +1,5 @@
 """One read for many clients: who may join it, and what happens if it fails."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Task groups and waits that do not lose a cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

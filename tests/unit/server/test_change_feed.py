@@ -1,7 +1,5 @@
 """Change sinks receive every change, in order and at least once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Which clocks are outvoted. `tests/simulation/test_clocks.py` has the handovers."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Calls to another datacenter with three servers. The tests define the members of the WAN pool."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Servers find a difference between their states, name it, and remember it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

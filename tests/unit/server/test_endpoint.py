@@ -1,7 +1,5 @@
 """Calls with garbage or extreme values from an unknown caller do not harm a server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing, suppress

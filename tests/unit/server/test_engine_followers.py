@@ -1,7 +1,5 @@
 """Servers that cannot use their log engine, or must not answer."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Engines that lose acknowledged entries, and former primaries that return."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The snapshot in a log engine: a blank server can start from the engine at any moment."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

@@ -1,7 +1,5 @@
 """Names in an engine: blank servers, copies, strangers, and the operator's takeover."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

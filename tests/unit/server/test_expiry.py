@@ -1,7 +1,5 @@
 """Sessions expire together in groups of limited size, unless they are renewed."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import AsyncIterator

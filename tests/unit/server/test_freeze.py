@@ -1,7 +1,5 @@
 """The freeze: nothing changes the state, and after the hand-over only stale reads are answered."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

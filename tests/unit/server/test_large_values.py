@@ -1,7 +1,5 @@
 """What a raised limit for KV values lets into the log, and what it does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.errors import TooLarge

@@ -1,7 +1,5 @@
 """The leader's work with a real Raft driver, from its election to a restored state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress

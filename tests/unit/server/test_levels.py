@@ -1,7 +1,5 @@
 """Commands of a newer version while some servers of the cluster run an older one."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

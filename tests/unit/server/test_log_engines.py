@@ -1,7 +1,5 @@
 """Servers on a log engine, and migrations. The simulation adds faults at random."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from unittest.mock import AsyncMock, patch

@@ -1,7 +1,5 @@
 """Reads that take longer than one loop iteration return the same results on every server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The steps of a migration, and its refusals."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, patch
 

@@ -1,7 +1,5 @@
 """A restore that would fill a server's disk is refused before anything changes."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An operator's restore with real consensus: it wakes readers, and refuses invalid data."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import threading

@@ -1,7 +1,5 @@
 """A new leader on a log engine lets sessions wait for agents that have not found it yet."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.server.cluster.reconcile import FIND_SERVERS_S

@@ -1,7 +1,5 @@
 """Entries that servers skip or refuse: the operator's file and the log messages."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`snapshot save -stale`: the leader's state, or without a leader the state of the asked server."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A command with a value that is out of bounds cannot be proposed."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The change journal: it records every change in order, until all change sinks have received it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs every command and query with extreme values, as a hostile client can send them."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

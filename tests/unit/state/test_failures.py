@@ -1,7 +1,5 @@
 """Committed commands that fail: all servers refuse them, or stop with a clear error."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The key-value store: writes, listings and their indexes, and the removal of tombstones."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """From feature level 4, no date ends a lock delay, but only the leader's `KvEndDelay`."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.state import kv

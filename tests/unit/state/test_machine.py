@@ -1,7 +1,5 @@
 """The state machine: batches, determinism, restarts, dumps and snapshots."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The stored settings of autopilot, and their compare-and-set."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.state.operator import UNSET_INDEX, AutopilotSettings, GetAutopilot, SetAutopilot

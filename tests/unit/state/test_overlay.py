@@ -1,7 +1,5 @@
 """The overlay behaves like a sorted dictionary on top of the store, and can be rolled back."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Never
 
 from hypothesis import example, given

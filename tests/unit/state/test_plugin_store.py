@@ -1,7 +1,5 @@
 """The private keys of plugins in the replicated state."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.state.base import Refused

@@ -3,8 +3,6 @@
 The code is found from the schema, so a new command, listener or query is checked too.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The table of recent changes, and its answer when it does not go back far enough."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

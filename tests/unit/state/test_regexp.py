@@ -1,7 +1,5 @@
 """Regular expressions: the same results as a backtracking engine, in linear time."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A session ends with many locks: commands see the same as if all locks were released at once."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The results of all commands and queries can be encoded and decoded."""
 
-from __future__ import annotations
-
 import typing
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Sessions and locks: creation, renewal and expiry, and the keys that a session holds."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.state.base import Refused

@@ -1,7 +1,5 @@
 """Commands that run in a thread (`Command.is_slow`). Releases serve as the example."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 

@@ -1,7 +1,5 @@
 """Typed tables: records with keys of several ordered parts."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import msgspec

@@ -1,7 +1,5 @@
 """Publishing a topic wakes exactly the waiters for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Transactions: results in order, all errors with their positions, all or nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.state.base import Command

@@ -1,11 +1,9 @@
 """A transaction's reads cost a server no more than the data that its token may read."""
 
-from __future__ import annotations
-
 import base64
 import tracemalloc
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -16,8 +14,6 @@ from registry.state.txn import KvOperation, Txn, TxnRead
 from support.access.guarded import ROOT, Guarded
 from support.agents.servers import LocalCluster
 from support.agents.state import Replica
-
-T = TypeVar("T")
 
 VALUE = "x" * 500_000
 KEYS = 16
@@ -34,7 +30,7 @@ async def fill(agent: Guarded) -> None:
         await agent.ok(f"PUT kv/a/{number:02}", body=VALUE)
 
 
-async def with_peak(work: Awaitable[T]) -> tuple[T, int]:
+async def with_peak[T](work: Awaitable[T]) -> tuple[T, int]:
     """Return the result, and the most bytes that were allocated meanwhile."""
     tracemalloc.start()
     try:

@@ -8,8 +8,6 @@ remembers an earlier index would miss the change.
 A failure prints its seed and the shortest list of commands that reproduces it.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

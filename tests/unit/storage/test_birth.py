@@ -1,7 +1,5 @@
 """The birth time of a store's directory, which distinguishes a copy from the original."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Deleted keys cost other requests nothing. The tests count RocksDB's steps, not the time."""
 
-from __future__ import annotations
-
 import random
 import re
 import threading

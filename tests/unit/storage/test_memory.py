@@ -1,7 +1,5 @@
 """The in-memory engine: the contract, and pages that are shared with snapshots."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compares both engines with a dictionary, over random batches, reads, snapshots and reopenings."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The RocksDB engine: the contract, recovery of damaged directories, and errors."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import os

@@ -1,7 +1,5 @@
 """The structure of RocksDB's logs: intact ones, damaged ones, and ones with gaps."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import shutil

@@ -1,7 +1,5 @@
 """The report of a failed test has what its agents logged meanwhile."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The benchmark's report, from made-up figures, and its choice of rows and peer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from xml.etree import ElementTree
 

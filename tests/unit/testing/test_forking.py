@@ -1,7 +1,5 @@
 """Which programs of the tests are forks, and what they have in common with new processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The forwarding rules of the switch between network namespaces."""
 
-from __future__ import annotations
-
 import pytest
 
 from support.network.frame_relay import Link, Rule, Switch, mac_address

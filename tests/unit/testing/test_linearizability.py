@@ -1,7 +1,5 @@
 """Compare the checker with the definition of linearizability, a search over all orders."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """The engine in memory keeps the contract of log engines, and broken copies of it do not."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import selectors

@@ -1,7 +1,5 @@
 """A green `make test` means that every selected test passed, at its only try."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Free ports for tests, different for each caller."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The pytest fixtures for plugin authors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """make finds a suitable Python, replaces a stale environment, and leaves a good one alone."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

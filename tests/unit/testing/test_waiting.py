@@ -1,7 +1,5 @@
 """A wait that runs out prints the last thing that it saw."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Which names in a certificate are those of a server."""
 
-from __future__ import annotations
-
 import itertools
 
 from registry.values.encryption.certificate_names import client_name_error, covers

@@ -1,7 +1,5 @@
 """Join strings that name a discovery provider."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.values.text.discovery import parse_discovery, redact_join

@@ -1,7 +1,5 @@
 """The feature level that a value needs."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

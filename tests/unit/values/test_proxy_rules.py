@@ -1,7 +1,5 @@
 """Validation of mesh proxies and gateways."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Names in messages are quoted as in Consul's API."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.values.text.quote import first_few, quote

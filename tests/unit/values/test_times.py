@@ -1,7 +1,5 @@
 """Points in time as text."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.values.text.times import NO_TIME, time_text

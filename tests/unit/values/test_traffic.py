@@ -1,7 +1,5 @@
 """Which instances a client in a zone gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.values.catalog import Check, InstanceHealth, Locality, Node, Service, Weights

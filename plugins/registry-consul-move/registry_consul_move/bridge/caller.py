@@ -1,7 +1,5 @@
 """Identifies the Consul client agent at the other end of a connection."""
 
-from __future__ import annotations
-
 import msgspec
 
 from .memory import Memory

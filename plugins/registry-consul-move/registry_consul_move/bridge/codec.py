@@ -9,8 +9,6 @@ fields whose values differ are listed here by name. All others pass unchanged, s
 no code.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

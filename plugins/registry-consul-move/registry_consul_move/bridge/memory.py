@@ -1,7 +1,5 @@
 """Tracks a connection's memory, so that the server can limit the total of all connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator

@@ -3,8 +3,6 @@
 No length precedes these values, so their ends must be found by scanning them.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]

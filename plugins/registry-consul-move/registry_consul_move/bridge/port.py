@@ -3,8 +3,6 @@
 If that byte selects TLS, a second protocol byte follows the handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections import Counter

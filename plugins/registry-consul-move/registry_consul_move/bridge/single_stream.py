@@ -1,7 +1,5 @@
 """A connection without yamux, which is itself the only stream."""
 
-from __future__ import annotations
-
 from .yamux import End, Event
 
 _STREAM = 1

@@ -5,8 +5,6 @@ server sends a reply struct, followed by the file if it saves, and closes the co
 is streamed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Serves the calls on the streams of one connection: one at a time on each stream."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

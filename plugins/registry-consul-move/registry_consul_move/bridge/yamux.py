@@ -9,8 +9,6 @@ The one maintained implementation in Python is a part of py-libp2p. It runs only
 libp2p's own connections, and brings nearly 30 packages.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections import OrderedDict

@@ -1,13 +1,11 @@
 """Requests to the agents of a datacenter, which may run Consul or the registry."""
 
-from __future__ import annotations
-
 import math
 import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -18,8 +16,6 @@ from registry.errors import RegistryError, RemoteProtocolError
 from registry.membership.addresses import format_address, parse_address
 from registry.membership.agent_tags import is_consul
 from registry.values.members import Member
-
-T = TypeVar("T")
 
 #: Consul holds a request for 7 s while it has no leader.
 TIMEOUT_S = 15.0
@@ -81,7 +77,7 @@ def peers_of(client: Client) -> tuple[RaftPeer, ...]:
     return tuple(sorted(peers, key=lambda peer: peer.name))
 
 
-def as_answered(ask: Callable[[str], T], addresses: Sequence[str]) -> Iterator[T]:
+def as_answered[T](ask: Callable[[str], T], addresses: Sequence[str]) -> Iterator[T]:
     """Ask all addresses at once, and yield the results as they come. `ask` must not raise.
 
     The caller may stop early: the threads do not keep the process from ending.
@@ -152,7 +148,7 @@ def join_error(server: Client, seeds: Sequence[str]) -> str:
     return error
 
 
-def patiently(request: Callable[[], T]) -> T:
+def patiently[T](request: Callable[[], T]) -> T:
     """Repeat a read while the servers elect a leader, or do not know the token yet."""
     for _ in polls(PATIENCE_S):
         try:

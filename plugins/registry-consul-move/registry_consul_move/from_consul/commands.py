@@ -1,7 +1,5 @@
 """`from-consul check`: its flags and exit statuses."""
 
-from __future__ import annotations
-
 from registry.cli.command import fails_as
 
 from ..command_line import FORMAT, Invocation, command

@@ -1,7 +1,5 @@
 """The rules of `from-consul check`: what a move would lose, and what to do about it."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

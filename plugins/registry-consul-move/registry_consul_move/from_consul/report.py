@@ -1,7 +1,5 @@
 """Prints the findings of a check, and decides whether a switch may begin, in either direction."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Reads what `from-consul check` needs to know about Consul. It changes nothing."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Mapping
 from typing import Any

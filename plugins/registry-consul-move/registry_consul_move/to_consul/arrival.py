@@ -1,7 +1,5 @@
 """The end of a switch: whether the client agents reach Consul, and what is left to clean up."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """`to-consul client`: lets Consul take the place of a client agent."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

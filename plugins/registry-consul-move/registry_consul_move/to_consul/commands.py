@@ -1,7 +1,5 @@
 """`to-consul check`, `run` and `abort`: their flags, output and exit statuses."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

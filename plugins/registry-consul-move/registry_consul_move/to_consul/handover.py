@@ -13,8 +13,6 @@ index of that write. Every change of the stage is a check-and-set on this index,
 run can continue.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import tarfile

@@ -4,8 +4,6 @@ Each server writes Consul's data directory from its own state. No server is swap
 done so, so Consul never starts without data.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import tempfile
@@ -77,7 +75,7 @@ class InPlace:
         """
         try:
             return self._switch(handover)
-        except (Advised, ForeignPlan):
+        except Advised, ForeignPlan:
             raise
         except (CommandError, RegistryError, OSError, KeyboardInterrupt) as error:
             if handover is not None and handover.stage == "none":

@@ -1,7 +1,5 @@
 """After a failure, finds out which program each server runs, and advises the next step."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 ANSWERS = {"registry": "the registry answers", "consul": "Consul answers", "": "nothing answers"}

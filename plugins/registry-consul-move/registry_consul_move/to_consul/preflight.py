@@ -3,8 +3,6 @@
 A warning stops `run` until -accept names it, so it is only for data that Consul will not have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

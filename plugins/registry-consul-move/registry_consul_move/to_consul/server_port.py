@@ -1,7 +1,5 @@
 """Greets a server's RPC port as a Consul client does, to learn whether the bridge is on."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterable
@@ -45,7 +43,7 @@ def greet(host: str, port: int, *, has_tls: bool) -> bool | None:
                 return True
             connection.sendall(_YAMUX + _PING)
             return connection.recv(2) == _PING[:2]
-    except (ConnectionError, ssl.SSLEOFError):
+    except ConnectionError, ssl.SSLEOFError:
         return False
     except ssl.SSLError as error:
         # Before TLS 1.3, a server that wants a certificate ends the handshake with an alert.

@@ -4,8 +4,6 @@ The plan is stored as a KV key, which weaker tokens may write. But it says where
 the management token, and on which hosts it runs the operator's command.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from functools import cache

@@ -1,7 +1,5 @@
 """Reads what `to-consul check` needs, and makes the plan from it. It changes nothing."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`/v1/acl/bootstrap`, `/v1/acl/replication`, and the tokens that agents use."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from registry.api_objects.base import ApiObject

@@ -1,15 +1,13 @@
 """The routes table, errors and reads that the endpoints of access control share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, Final, TypeVar
+from typing import Any, Final, override
 
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
-    Function,
+    Endpoint,
     Part,
     ReadResponse,
     Routes,
@@ -23,9 +21,6 @@ from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult, Refused
 from registry.values.acl import Token
 
-V = TypeVar("V")
-T = TypeVar("T")
-
 NOT_FOUND: Final = ErrorResponse(403, "ACL not found")
 DENIED: Final = ErrorResponse(403, "Permission denied")
 BAD_LOGIN: Final = ErrorResponse(400, "Bad request: Failed to decode request body: …")
@@ -36,7 +31,8 @@ TOO_LARGE: Final = ErrorResponse(413, "… too large…")
 class AclRoutes(Routes):
     """Routes that answer 401 while access control is off."""
 
-    def add(
+    @override
+    def add[Function: Endpoint](
         self, method: str, pattern: str, *parts: Part, **more: Any
     ) -> Callable[[Function], Function]:
         add_route = super().add(method, pattern, *parts, ACL_DISABLED, **more)
@@ -61,7 +57,7 @@ def object_body(table: Fields, invalid: ErrorResponse) -> Body:
     return Body(object_schema(table), errors=(invalid, TOO_LARGE))
 
 
-async def find_one(
+async def find_one[T](
     request: ApiRequest, query: Query[T | Refused | None], missing: ErrorResponse = NOT_FOUND
 ) -> ReadResult[T]:
     """Run a query for one object. Raise `missing` if there is none, or if it has expired."""
@@ -73,7 +69,7 @@ async def find_one(
     return meta.with_value(meta.value)
 
 
-async def respond_with_one(
+async def respond_with_one[V, T](
     request: ApiRequest,
     query: Query[V | Refused | None],
     show: Callable[[V], T],

@@ -1,7 +1,5 @@
 """`/v1/acl/explain` says what a token may do and why. `/v1/acl/suggest` says what it has needed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

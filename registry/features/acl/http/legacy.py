@@ -1,7 +1,5 @@
 """The endpoints of the old ACL system, in which the id of a token is its secret."""
 
-from __future__ import annotations
-
 from typing import Final, TypedDict
 
 from registry.api_objects.base import ApiObject

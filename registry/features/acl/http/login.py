@@ -1,7 +1,5 @@
 """`/v1/acl/auth-method`, `/v1/acl/binding-rule`, and login and logout."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

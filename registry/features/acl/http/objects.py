@@ -1,7 +1,5 @@
 """Tokens, policies and roles as the API shows them. Empty lists are left out."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`/v1/acl/oidc`: login with a browser. These endpoints need no permission."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """`/v1/acl/policy` and `/v1/acl/role`. Each write goes to the primary datacenter."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import unquote
 

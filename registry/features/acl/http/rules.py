@@ -1,7 +1,5 @@
 """Endpoints that translate legacy rules, and check the permissions of the caller's token."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

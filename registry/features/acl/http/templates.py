@@ -1,7 +1,5 @@
 """`/v1/acl/templated-policy`: the built-in templates. Each agent answers from its own table."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

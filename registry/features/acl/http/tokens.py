@@ -1,7 +1,5 @@
 """`/v1/acl/token`: creates, reads, changes, clones, lists and deletes tokens."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -89,7 +87,7 @@ def _expiry(value: Any, path: str) -> dict[str, int]:
     try:
         time = datetime.fromisoformat(value)
         since = time - datetime.fromtimestamp(0, UTC)
-    except (ValueError, TypeError):  # TypeError for a time without a zone
+    except ValueError, TypeError:  # TypeError for a time without a zone
         raise BodyError(f"{path} must be a time such as 2030-01-31T12:00:00Z") from None
     return {
         "expires_ms": max(1, since // timedelta(milliseconds=1)),  # 0 would mean "never"

@@ -1,6 +1,6 @@
 """The objects of login: auth methods and their binding rules."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -28,6 +28,7 @@ class AclAuthMethod(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     create_index: Unsigned = 0
     modify_index: Unsigned = 0
 
+    @override
     def __repr__(self) -> str:
         return f"AclAuthMethod(name={self.name!r})"  # the configuration may have secrets
 

@@ -1,8 +1,6 @@
 """The command that creates the first management token."""
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 from registry.features.acl.state.tokens import free_expired_ids, ids_error
 from registry.state.acl.setup import BOOTSTRAP_INDEX, MANAGEMENT_LINKS, bootstrap_index
@@ -35,6 +33,7 @@ class BootstrapAcl(
         reason = f"Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
         return Refused(reason, "forbidden")
 
+    @override
     def apply(self, tx: Transaction) -> Token | Refused:
         if refused := self.refusal(tx):
             return refused

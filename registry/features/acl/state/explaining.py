@@ -1,6 +1,6 @@
 """The reads behind `/v1/acl/explain`."""
 
-from __future__ import annotations
+from typing import override
 
 import msgspec
 
@@ -27,6 +27,7 @@ class GetCallerPermissions(AclQuery[CallerPermissions], tag="acl-caller-rights",
 
     authorize = any_token
 
+    @override
     def visible(self, permissions: Permissions, value: CallerPermissions) -> CallerPermissions:
         return CallerPermissions(
             permissions.accessor,
@@ -35,6 +36,7 @@ class GetCallerPermissions(AclQuery[CallerPermissions], tag="acl-caller-rights",
             permissions.observes,
         )
 
+    @override
     def run(self, reader: Reader) -> tuple[int, CallerPermissions]:
         return acl_index(reader), CallerPermissions()
 
@@ -46,6 +48,7 @@ class GetGrant(AclQuery[Grant | None], tag="acl-grant", frozen=True, kw_only=Tru
 
     accessor: str
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Grant | None]:
         token = find_token(reader, self.accessor)
         return acl_index(reader), None if token is None else grant_of_token(reader, token)

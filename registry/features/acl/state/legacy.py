@@ -1,8 +1,7 @@
 """The commands and queries of legacy tokens, which contain rules and use their secret as id."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
+from typing import override
 
 from msgspec.structs import replace
 
@@ -55,6 +54,7 @@ class SetLegacyToken(
     kind: str = "client"
     rules: str = ""
 
+    @override
     def apply(self, tx: Transaction) -> str | Refused:
         free_expired_ids(tx, self.secret)
         known = token_with_secret(tx, self.secret)
@@ -82,10 +82,12 @@ class DestroyLegacyToken(GlobalCommand[None], tag="acl-legacy-destroy", frozen=T
 
     secret: str
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         token = token_with_secret(reader, self.secret)
         return token is None or not token.local
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if self.secret == ANONYMOUS_SECRET:
             return Refused("Permission denied: Cannot delete anonymous token", "forbidden")
@@ -103,9 +105,11 @@ class ListLegacyTokens(
     reads_tokens = True
     waits_for = (TOKENS_TOPIC,)
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("acl", "", "write")
 
+    @override
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
         yield from ordered_by_secret(reader, filter(legacy_type_of, TOKENS.scan(reader)))
         return acl_index(reader)

@@ -9,13 +9,11 @@ leader validates configurations, selectors and bearer tokens before it proposes 
 (`registry.features.acl.logins`).
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Generator, Iterator
 from itertools import islice
-from typing import Final, Self
+from typing import Final, Self, override
 
 import msgspec
 from msgspec.structs import replace
@@ -135,6 +133,7 @@ class SetAuthMethod(AclCommand[AclAuthMethod], tag="acl-method-set", frozen=True
         error = _method_error(method)
         return Refused(error) if error else method
 
+    @override
     def apply(self, tx: Transaction) -> AclAuthMethod | Refused:
         method = self.outcome(tx)
         if isinstance(method, AclAuthMethod):
@@ -169,6 +168,7 @@ class DeleteAuthMethod(AclCommand[None], tag="acl-method-delete", frozen=True, k
     #: Set by the leader of a secondary datacenter, because only the primary deletes global tokens.
     only_local: bool = False
 
+    @override
     def apply(self, tx: Transaction) -> None:
         while _remove_group(tx, self.name, self.only_local):
             pass
@@ -189,6 +189,7 @@ class ShrinkAuthMethod(
     name: str
     only_local: bool = False
 
+    @override
     def apply(self, tx: Transaction) -> bool:
         return _remove_group(tx, self.name, self.only_local)
 
@@ -210,6 +211,7 @@ class SetBindingRule(AclCommand[BindingRule], tag="acl-binding-set", frozen=True
     rule: BindingRule
     new_id: str = ""
 
+    @override
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
@@ -227,6 +229,7 @@ class SetBindingRule(AclCommand[BindingRule], tag="acl-binding-set", frozen=True
         method = find_method(reader, name)
         return method or Refused(f"cannot find auth method with name {quote(name)}")
 
+    @override
     def apply(self, tx: Transaction) -> BindingRule | Refused:
         method = self.owner(tx)
         if isinstance(method, Refused):
@@ -242,6 +245,7 @@ class DeleteBindingRule(AclCommand[None], tag="acl-binding-delete", frozen=True,
 
     id: str
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("binding rule", self.id):
             return Refused(error)
@@ -262,6 +266,7 @@ class CompleteLogin(
     method_index: Unsigned
     rules: tuple[BindingRule, ...]
 
+    @override
     def apply(self, tx: Transaction) -> Token | Refused:
         method = find_method(tx, self.token.auth_method)
         if (
@@ -285,6 +290,7 @@ class Logout(AclCommand[None], tag="acl-logout", frozen=True, kw_only=True):
 
     accessor: str
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if not self.accessor or self.accessor != permissions.accessor:
             raise PermissionDenied
@@ -292,10 +298,12 @@ class Logout(AclCommand[None], tag="acl-logout", frozen=True, kw_only=True):
         if token is not None and not token.auth_method:
             raise PermissionDenied
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         token = find_token(reader, self.accessor)
         return token is None or not token.local
 
+    @override
     def apply(self, tx: Transaction) -> None:
         remove_token(tx, self.accessor)
 
@@ -307,6 +315,7 @@ class GetAuthMethod(AclQuery[AclAuthMethod | None], tag="acl-method", frozen=Tru
 
     uses_subject_index = True
 
+    @override
     def visible(
         self, permissions: Permissions, value: AclAuthMethod | None
     ) -> AclAuthMethod | None:
@@ -314,9 +323,11 @@ class GetAuthMethod(AclQuery[AclAuthMethod | None], tag="acl-method", frozen=Tru
             return value
         return value.without_secrets()
 
+    @override
     def run(self, reader: Reader) -> tuple[int, AclAuthMethod | None]:
         return max_index(reader, _INDEX), find_method(reader, self.name)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic("method", self.name),)
 
@@ -333,6 +344,7 @@ class ListAuthMethods(
     uses_subject_index = True
     waits_for = (_topic("method"),)
 
+    @override
     def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
         yield from (replace(method, config="{}") for method in _METHODS.scan(reader))
         return max_index(reader, _INDEX)
@@ -351,6 +363,7 @@ class ListOidcMethods(
     uses_subject_index = True
     waits_for = (_topic("method"),)
 
+    @override
     def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
         for method in _METHODS.scan(reader):
             if method.type == "oidc":
@@ -367,10 +380,12 @@ class GetBindingRule(
 
     uses_subject_index = True
 
+    @override
     def run(self, reader: Reader) -> tuple[int, BindingRule | Refused | None]:
         error = lookup_error("binding rule", self.id)
         return max_index(reader, _INDEX), Refused(error) if error else find_rule(reader, self.id)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic("rule", self.id),)
 
@@ -384,10 +399,12 @@ class ListBindingRules(
 
     uses_subject_index = True
 
+    @override
     def rows(self, reader: Reader) -> Generator[BindingRule, None, int]:
         yield from _RULES.scan(reader, *filter(None, [fold(self.auth_method)]))
         return max_index(reader, _INDEX)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (_topic("rules", self.auth_method),)
 

@@ -1,10 +1,8 @@
 """The commands and queries of policies and roles."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Generator
-from typing import Final, Self
+from typing import Final, Self, override
 
 from msgspec.structs import replace
 
@@ -54,9 +52,11 @@ class SetPolicy(GlobalCommand[Policy], tag="acl-policy-set", frozen=True, kw_onl
     rpc_name = "ACL.PolicySet"
     timer = "acl.policy.upsert"
 
+    @override
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
+    @override
     def apply(self, tx: Transaction) -> Policy | Refused:
         policy = replace(self.policy, id=fold(self.policy.id) or self.new_id)
         error = (
@@ -84,6 +84,7 @@ class DeletePolicy(GlobalCommand[None], tag="acl-policy-delete", frozen=True, kw
     rpc_name = "ACL.PolicyDelete"
     timer = "acl.policy.delete"
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("policy", self.id):
             return Refused(error)
@@ -102,11 +103,13 @@ class GetPolicy(AclQuery[Policy | Refused | None], tag="acl-policy", frozen=True
 
     uses_subject_index = True
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Policy | Refused | None]:
         error = self.link.id and lookup_error("policy", self.link.id)
         found = Refused(error) if error else POLICIES.find(reader, self.link)
         return max_index(reader, RULES_INDEX), found
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (POLICIES.topic_of(self.link),)
 
@@ -119,6 +122,7 @@ class ListPolicies(
     uses_subject_index = True
     waits_for = (POLICIES.topic,)
 
+    @override
     def rows(self, reader: Reader) -> Generator[Policy, None, int]:
         yield from POLICIES.scan(reader)
         return max_index(reader, RULES_INDEX)
@@ -133,9 +137,11 @@ class SetRole(GlobalCommand[AclRole], tag="acl-role-set", frozen=True, kw_only=T
     rpc_name = "ACL.RoleSet"
     timer = "acl.role.upsert"
 
+    @override
     def stamped(self, now_ms: int) -> Self:
         return replace(self, now_ms=now_ms, new_id=str(uuid.uuid4()))
 
+    @override
     def apply(self, tx: Transaction) -> AclRole | Refused:
         role = replace(self.role, id=fold(self.role.id) or self.new_id)
         error = (
@@ -157,6 +163,7 @@ class DeleteRole(GlobalCommand[None], tag="acl-role-delete", frozen=True, kw_onl
     rpc_name = "ACL.RoleDelete"
     timer = "acl.role.delete"
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if error := lookup_error("role", self.id):
             return Refused(error)
@@ -173,6 +180,7 @@ class GetRole(AclQuery[AclRole | Refused | None], tag="acl-role", frozen=True, k
 
     uses_subject_index = True
 
+    @override
     def run(self, reader: Reader) -> tuple[int, AclRole | Refused | None]:
         index = max_index(reader, RULES_INDEX)
         if self.link.id and (error := lookup_error("role", self.link.id)):
@@ -180,6 +188,7 @@ class GetRole(AclQuery[AclRole | Refused | None], tag="acl-role", frozen=True, k
         role = ROLES.find(reader, self.link)
         return index, role and _with_current_links(reader, role)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         role = ROLES.find(reader, self.link)
         return (ROLES.topic_of(self.link), *POLICIES.link_topics(role.policies if role else ()))
@@ -195,6 +204,7 @@ class ListRoles(
 
     policy: str = ""
 
+    @override
     def rows(self, reader: Reader) -> Generator[AclRole, None, int]:
         for stored in ROLES.scan(reader):
             role = _with_current_links(reader, stored)

@@ -4,12 +4,10 @@ Queries have no clock. They return an expired token until the leader has deleted
 checks `Token.is_expired`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import chain
-from typing import Final
+from typing import Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -77,12 +75,15 @@ class CreateToken(TokenMaker[Token], tag="acl-token-create", frozen=True, kw_onl
     rpc_name = "ACL.TokenSet"
     timer = "acl.token.upsert"
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         return not self.token.local
 
+    @override
     def creates_local_token(self) -> bool:
         return self.token.local
 
+    @override
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.completed(self.token)
         free_expired_ids(tx, token.accessor_id, token.secret_id)
@@ -176,9 +177,11 @@ class UpdateToken(AclCommand[Token], tag="acl-token-update", frozen=True, kw_onl
     rpc_name = "ACL.TokenSet"
     timer = "acl.token.upsert"
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         return not (self.token.local or _is_local(reader, self.token.accessor_id))
 
+    @override
     def apply(self, tx: Transaction) -> Token | Refused:
         token = self.token
         accessor = self.token.accessor_id
@@ -219,9 +222,11 @@ class CloneToken(TokenMaker[Token], tag="acl-token-clone", frozen=True, kw_only=
     rpc_name = "ACL.TokenClone"
     timer = "acl.token.clone"
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         return not _is_local(reader, self.accessor)
 
+    @override
     def apply(self, tx: Transaction) -> Token | Refused:
         known = find_token(tx, self.accessor)
         if known is None or known.is_expired(tx.now_ms):
@@ -244,14 +249,17 @@ class DeleteToken(AclCommand[None], tag="acl-token-delete", frozen=True, kw_only
     rpc_name = "ACL.TokenDelete"
     timer = "acl.token.delete"
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         super().authorize(permissions, reader)
         if fold(self.accessor) == fold(permissions.accessor):
             raise Rejected("Deletion of the request's authorization token is not permitted")
 
+    @override
     def is_global(self, reader: Reader) -> bool:
         return not _is_local(reader, self.accessor)
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if strict_uuid_error(self.accessor):
             return Refused("Accessor ID is missing or an invalid UUID")
@@ -266,6 +274,7 @@ class DeleteExpiredTokens(
 ):
     """Delete some expired tokens, the oldest first."""
 
+    @override
     def apply(self, tx: Transaction) -> None:
         for _ in range(_PURGED_MAX):
             token = first_to_expire(tx)
@@ -287,17 +296,20 @@ class GetToken(AclQuery[Token | Refused | None], tag="acl-token", frozen=True, k
 
     accessor: str
 
+    @override
     def visible(
         self, permissions: Permissions, value: Token | Refused | None
     ) -> Token | Refused | None:
         return _shown(permissions, value) if isinstance(value, Token) else value
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Token | Refused | None]:
         if error := lookup_error("token", self.accessor):
             return acl_index(reader), Refused(error)
         token = find_token(reader, self.accessor)
         return acl_index(reader), token and with_current_links(reader, token)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (accessor_topic(self.accessor), *link_topics(find_token(reader, self.accessor)))
 
@@ -321,6 +333,7 @@ class GetExpandedToken(
 
     accessor: str
 
+    @override
     def visible(
         self, permissions: Permissions, value: ExpandedToken | Refused | None
     ) -> ExpandedToken | Refused | None:
@@ -329,9 +342,11 @@ class GetExpandedToken(
         token = _shown(permissions, value.token)
         return replace(value, token=token, default_policy=permissions.default_policy)
 
+    @override
     def is_local(self, value: object) -> bool:
         return isinstance(value, ExpandedToken) and value.token.local
 
+    @override
     def run(self, reader: Reader) -> tuple[int, ExpandedToken | Refused | None]:
         index, token = GetToken(accessor=self.accessor).run(reader)
         if not isinstance(token, Token):
@@ -354,13 +369,16 @@ class GetOwnToken(AclQuery[Token | None], tag="acl-token-self", frozen=True, kw_
 
     secret: str
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         """Allow every caller: knowing the secret proves the right to see the token."""
 
+    @override
     def run(self, reader: Reader) -> tuple[int, Token | None]:
         token = token_with_secret(reader, self.secret)
         return acl_index(reader), token and with_current_links(reader, token)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (secret_topic(self.secret), *link_topics(token_with_secret(reader, self.secret)))
 
@@ -384,14 +402,17 @@ class ListTokens(
     auth_method: str = ""
     service: str = ""
 
+    @override
     def visible(self, permissions: Permissions, value: list[Token]) -> list[Token]:
         return [_shown(permissions, token) for token in value]
 
+    @override
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
         for token in ordered_by_secret(reader, self._matching(reader)):
             yield with_current_links(reader, token)
         return acl_index(reader)
 
+    @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Token, None, int]:
         if permissions.allows("acl", "", "write"):
             return (yield from self.rows(reader))

@@ -1,9 +1,7 @@
 """The checks that tokens, policies and roles share. The error texts are part of the API."""
 
-from __future__ import annotations
-
 import re
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import astuple, replace
 
@@ -22,8 +20,6 @@ from registry.values.acl import (
 )
 from registry.values.text.quote import quote
 from registry.values.text.uuids import loose_uuid_error
-
-_Holder = TypeVar("_Holder", Token, AclRole)
 
 NAME_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
 _POLICY_CHARACTERS: Final = "Only alphanumeric characters, a single '/', '-' and '_' are allowed"
@@ -114,7 +110,7 @@ def identities_error(holder: Token | AclRole) -> str | None:
     return next(filter(None, map(template_error, holder.templated_policies)), None)
 
 
-def with_merged_identities(holder: _Holder) -> _Holder:
+def with_merged_identities[Holder: (Token, AclRole)](holder: Holder) -> Holder:
     """Return the token or role without duplicate identities and templated policies.
 
     A list without duplicates keeps its order, because clients compare what they read with what they

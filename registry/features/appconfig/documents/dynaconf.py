@@ -4,8 +4,6 @@ A top-level value replaces the value of a lower layer, unless it has a mark such
 `dynaconf_merge`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

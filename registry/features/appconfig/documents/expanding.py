@@ -1,7 +1,5 @@
 """Fills in the references between the values of a merged configuration, for `?expand`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads and writes JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final
@@ -52,7 +50,7 @@ def guessed(value: Any) -> Any:
     try:
         found = _DECODER.decode(value)
         write_json(found)
-    except (ValueError, Unwritable, RecursionError):
+    except ValueError, Unwritable, RecursionError:
         return value
     return found
 

@@ -3,10 +3,8 @@
 A few kilobytes of schema can take any time and memory: use this only in `registry.runtime.sandbox`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 from registry.errors import InvalidInput
 
@@ -21,6 +19,7 @@ class Violation(NamedTuple):
     message: str  # may quote the keys of the validated object, but never a value
     branches: tuple[tuple[Violation, ...], ...] = ()  # the errors of each branch of anyOf or oneOf
 
+    @override
     def __str__(self) -> str:
         words = (str(word).replace("~", "~0").replace("/", "~1") for word in self.path)
         return f"at /{'/'.join(words)}: {self.message}" if self.path else self.message

@@ -12,8 +12,6 @@ split in the result. Some formats and dialects have their own rules:
     dynaconf     Case is ignored, and a mapping replaces the lower one (`dynaconf.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
@@ -357,7 +355,7 @@ def _respelled(old: Any, new: Any) -> Any:
     An override that repeats a file's value then leaves the configuration's digest unchanged.
     """
     if isinstance(old, list) and isinstance(new, list):
-        return [*map(_respelled, old, new), *new[len(old) :]]
+        return [*map(_respelled, old, new, strict=False), *new[len(old) :]]
     if isinstance(old, dict) and isinstance(new, dict):
         keys = {key: key for key in old}
         return {keys.get(key, key): _respelled(old.get(key), each) for key, each in new.items()}
@@ -370,7 +368,7 @@ def _respelled(old: Any, new: Any) -> Any:
 
 def _merged_by_index(old: Any, new: Any) -> Any:
     if isinstance(old, list) and isinstance(new, list):
-        return [*map(_merged_by_index, old, new), *old[len(new) :], *new[len(old) :]]
+        return [*map(_merged_by_index, old, new, strict=False), *old[len(new) :], *new[len(old) :]]
     if isinstance(old, dict) and isinstance(new, dict):
         keys = {key.lower(): key for key in old}
         new = {keys.get(key.lower(), key): each for key, each in new.items()}

@@ -1,12 +1,10 @@
 """Reads and writes the formats without types: Java properties, env files and INI."""
 
-from __future__ import annotations
-
 import configparser
 import re
 import shlex
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, override
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.values import BYTES_MAX, SERVE_WHOLE, Dialect, Unwritable
@@ -172,6 +170,7 @@ _HEADER: Final = re.compile(r"\s*+(\[++)([^\]]++)\]++\s*+([#;].*)?")
 
 
 class _IniParser(configparser.RawConfigParser):
+    @override
     def optionxform(self, optionstr: str) -> str:
         return optionstr
 

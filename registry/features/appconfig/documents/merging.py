@@ -1,7 +1,5 @@
 """The merged configuration of some sources. `layering.py` has the rules."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

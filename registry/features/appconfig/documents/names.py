@@ -4,8 +4,6 @@ The path `("db", "hosts", "[0]")` has the name `db.hosts[0]`. A word of a path m
 `example.com` does, so several paths can have one name. `name_of(path_of(name))` is always `name`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Reads a file into documents, the parsed form that a release stores."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Validates a merged configuration against a JSON Schema."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """The inputs of a merge, and the styles of its output. This module imports no parser."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

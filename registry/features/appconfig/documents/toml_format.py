@@ -3,8 +3,6 @@
 The writer is our own, because libraries move tables to the end and lose the spelling of floats.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ There is no float, because it would turn `1.10` into `1.1`. A value is never cha
 classes are neither structs nor dataclasses, so that msgspec passes them to our hooks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 

@@ -3,8 +3,6 @@
 db.pool = 5    {"db": {"pool": 5}}    db.pool=5    db/pool    DB_POOL=5
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final

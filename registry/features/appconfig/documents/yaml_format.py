@@ -4,8 +4,6 @@ Only the parser and the emitter of PyYAML are used. PyYAML's constructor would l
 scalars, and supports only YAML 1.1.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import reduce

@@ -5,11 +5,9 @@ alternatives: `prod & eu` and `prod & !us`. Serving the file then needs no expre
 read access to each alternative is checked against a single profile.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import ON_PROFILE
@@ -29,6 +27,7 @@ class Condition(NamedTuple):
     needs: tuple[str, ...] = ()
     unless: tuple[str, ...] = ()
 
+    @override
     def __str__(self) -> str:
         return " & ".join([*self.needs, *(f"!{each}" for each in self.unless)])
 

@@ -3,8 +3,6 @@
 Releases store these types, so this module imports no parser.
 """
 
-from __future__ import annotations
-
 import hashlib
 import posixpath
 import re

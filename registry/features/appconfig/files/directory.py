@@ -1,7 +1,5 @@
 """Turns the files of a directory into a `Tree`."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import defaultdict

@@ -6,8 +6,6 @@ APP/schema.json     a JSON Schema for the merged configuration
 APP/nginx.conf      any other file is served whole
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Parses a configuration file into its parts: its documents or sections."""
 
-from __future__ import annotations
-
 import codecs
 import posixpath
 import re

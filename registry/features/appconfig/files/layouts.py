@@ -1,7 +1,5 @@
 """Detects a directory's layout from its paths, and assigns files to applications and profiles."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Mapping

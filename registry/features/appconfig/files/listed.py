@@ -4,8 +4,6 @@ The rule is applied while a directory is read. So such a file is not in the othe
 content at all, and no way to read that content needs a check of its own.
 """
 
-from __future__ import annotations
-
 from registry.features.appconfig.files.manifest import Manifest
 from registry.features.appconfig.files.tree import ANY
 

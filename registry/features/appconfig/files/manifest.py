@@ -1,8 +1,6 @@
 """The optional manifest, `registry.yaml`."""
 
-from __future__ import annotations
-
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, override
 
 import msgspec
 import yaml
@@ -98,6 +96,7 @@ def _validate_choice(key: str, value: str, choices: list[str]) -> None:
 class _Loader(yaml.BaseLoader):
     """A YAML loader that keeps scalars as text, since `no` or `1.10` may be a profile's name."""
 
+    @override
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         found = super().construct_mapping(node, deep)
         if len(found) < len(node.value):

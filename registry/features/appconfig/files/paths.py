@@ -1,7 +1,5 @@
 """Classifies files by their paths, and defines `Place`, the role of a file in a layout."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection, Iterable, Iterator

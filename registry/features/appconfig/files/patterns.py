@@ -3,8 +3,6 @@
 A pattern may contain `{app}`, `{profile}`, `*` (within one name) and `**` (across folders).
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Sequence

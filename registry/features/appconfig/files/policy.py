@@ -1,7 +1,5 @@
 """How the releases of an application are rolled out: the section `rollout` of the manifest."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

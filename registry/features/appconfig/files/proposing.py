@@ -1,7 +1,5 @@
 """Proposes a manifest for the files of one framework, and says what the manifest means."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import posixpath

@@ -9,8 +9,6 @@ application `a-b`, and another as the profile `b` of `a`. If the manifest lists 
 only the first meaning.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator, Sequence

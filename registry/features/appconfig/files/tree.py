@@ -1,10 +1,8 @@
 """A whole parsed directory. Stored releases use these types, so this module imports no parser."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,8 +23,6 @@ IMPORT_DEPTH_MAX: Final = 16
 #: The lowest rank of `db-prod.yml` if a base file imports `db.yml`. In Spring, such a variant
 #: overrides both the base files (rank 0) and the profile files (rank 1).
 _IMPORTED_VARIANT_RANK: Final = 2
-
-_Entry = TypeVar("_Entry")
 
 
 class Part(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -201,7 +197,7 @@ def too_many_entries() -> InvalidInput:
     return InvalidInput(f"over {ENTRIES_PER_APPLICATION_MAX} files and layers: use fewer profiles")
 
 
-def _limited(entries: Iterator[_Entry]) -> list[_Entry]:
+def _limited[Entry](entries: Iterator[Entry]) -> list[Entry]:
     found = list(itertools.islice(entries, ENTRIES_PER_APPLICATION_MAX + 1))
     if len(found) > ENTRIES_PER_APPLICATION_MAX:
         raise too_many_entries()

@@ -1,8 +1,7 @@
 """The applications and repositories that a token may see, and the overrides of one application."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
+from typing import override
 
 from msgspec.structs import replace
 
@@ -65,6 +64,7 @@ class ListApplications(
     authorize = any_token
     visible = unfiltered
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[ApplicationObject, None, int]:
@@ -143,6 +143,7 @@ class ListRepositories(
     authorize = any_token
     visible = unfiltered
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[RepositoryObject, None, int]:
@@ -170,9 +171,11 @@ class GetOverrides(Query[Case], tag="config-overrides", frozen=True, kw_only=Tru
     is_slow = True
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_reader(permissions, folder_of(self.app))
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Case]:
         current = current_of(reader, self.app)
         revision = shown_revision(permissions, revision_of(reader, current))
@@ -182,5 +185,6 @@ class GetOverrides(Query[Case], tag="config-overrides", frozen=True, kw_only=Tru
         objects = {each: packed_object(reader, each) for each in needed}
         return 0, Case(self.app, revision, revision, objects)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return served_topics(current_of(reader, self.app))

@@ -1,8 +1,6 @@
 """The command that makes a release."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -146,10 +144,12 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
     takes_s = 60.0
     is_slow = has_dry_run = True
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         # Only a rough check. The leader checks each application once it has parsed the files.
         validate_any(permissions)
 
+    @override
     def apply(self, tx: Transaction) -> Outcome | Refused:
         if (prepared := self.prepared) is None or _has_moved(tx, prepared):
             return MOVED

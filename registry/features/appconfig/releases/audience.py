@@ -1,7 +1,5 @@
 """Decides, on the leader, what the timeline tells the author of a commit about waiting files."""
 
-from __future__ import annotations
-
 from msgspec import UNSET
 from msgspec.structs import replace
 

@@ -1,8 +1,6 @@
 """Records the heads of followed branches, and tells the timeline when a head is not served."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 from msgspec.structs import replace
 
@@ -45,9 +43,11 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
 
     level = 2
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", RECORDER_PREFIX, "write-tree")
 
+    @override
     def apply(self, tx: Transaction) -> None:
         new = self.commit
         for each in last_commits(tx):

@@ -6,8 +6,6 @@ most specific claim. Only the claims that a release adds are checked for conflic
 can still release after another has taken over one of its applications.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

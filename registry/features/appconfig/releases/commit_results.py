@@ -4,11 +4,9 @@ It compares files, not release numbers. So the answer is also right for a commit
 release, and for files that the rollout of an override or of a later commit has brought.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from functools import lru_cache, partial
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
 
@@ -58,6 +56,7 @@ class ListCommits(Listing[CommitObject], tag="config-commits", frozen=True, kw_o
     authorize = any_token
     visible = unfiltered
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[CommitObject, None, int]:
@@ -323,9 +322,11 @@ class GetReleaseOrigin(
     filtered_by = ("node", "service")
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_reader(permissions, folder_of(self.app))
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, ReleaseOrigin]:
         own = get_release(reader, self.number)
         if own and not self.app and releases.may_see(permissions, own):

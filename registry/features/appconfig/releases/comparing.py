@@ -3,8 +3,6 @@
 The functions run in the sandbox, and only there import parsers.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable, Iterator

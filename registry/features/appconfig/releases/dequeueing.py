@@ -4,8 +4,6 @@ A queued release is planned and validated afresh, on top of what is served by th
 rollout before it may have failed. Its author's permissions were checked when it was made.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from typing import Final

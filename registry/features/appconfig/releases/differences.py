@@ -1,7 +1,5 @@
 """Compares the old and new version of each file, by value or by line. Runs in the sandbox."""
 
-from __future__ import annotations
-
 import difflib
 import io
 import zlib

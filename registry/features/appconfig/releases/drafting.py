@@ -1,13 +1,11 @@
 """Works out what a release request would change (a `Draft`), and checks its permissions."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -67,8 +65,6 @@ from registry.state.acl.declarations import validate_stored
 from registry.storage.store import Reader, Snapshot
 from registry.storage.throttled import ThrottledReader
 
-T = TypeVar("T")
-
 #: The limit for the JSON of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
 REPOSITORY_CHARACTERS_MAX: Final = 256
@@ -102,7 +98,7 @@ class Attempt:
     message: str = ""  # the reason that the caller has given
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
 
-    async def read(self, read: Callable[..., T], *args: Any) -> T:
+    async def read[T](self, read: Callable[..., T], *args: Any) -> T:
         """Call `read(*args, reader)` in the background."""
         return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
 

@@ -3,8 +3,6 @@
 Each function that takes a reader runs in the background, and all get the same snapshot.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,12 +1,10 @@
 """`/v1/release/…`: makes and reads releases."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -84,9 +82,6 @@ from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import Query, Refused
 
-Row = TypeVar("Row")
-T = TypeVar("T")
-
 routes = Routes(is_namespaced=True)
 
 _NUMBER: Final = argument("number", "The number of the release.", "Missing release number", UINT64)
@@ -106,7 +101,7 @@ def _names_in(summary: Summary) -> tuple[str, ...]:
     return (*summary.release.applications, *summary.release.claims)
 
 
-async def _listed(
+async def _listed[Row, T](
     request: ApiRequest,
     query: Query[list[Row]],
     names_of: Callable[[Row], Iterable[str]],
@@ -123,7 +118,7 @@ async def _listed(
 # Making a release
 
 
-async def _body(request: ApiRequest, kind: type[T]) -> T:
+async def _body[T](request: ApiRequest, kind: type[T]) -> T:
     # The servers check permissions. This early check only keeps an unauthorized client from making
     # the agent compress megabytes.
     validate_any(await request.caller.permissions())
@@ -131,7 +126,7 @@ async def _body(request: ApiRequest, kind: type[T]) -> T:
     return await in_background(lambda _: _decoded(raw, kind))
 
 
-def _decoded(body: bytes, kind: type[T]) -> T:
+def _decoded[T](body: bytes, kind: type[T]) -> T:
     """Decode a body without the limit of `decode_json`, since a directory may have many files."""
     validate_shape(body)
     try:
@@ -403,4 +398,6 @@ async def overrides(request: ApiRequest) -> ReadResponse[list[OverrideObject]]:
     meta = await ask(request, query)
     own = meta.value.new.overrides
     values = await in_sandbox(request.tenant, file_values, meta.value) if own else []
-    return read_response(query, meta, list(map(partial(override_object, query.app), own, values)))
+    return read_response(
+        query, meta, list(map(partial(override_object, query.app), own, values, strict=False))
+    )

@@ -5,12 +5,10 @@ checked here. The affected applications are known only once the files are parsed
 asks for a plan, and checks the permissions for the applications in that plan.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -55,8 +53,6 @@ from registry.plugin_api import (
 from registry.runtime.background import in_background
 from registry.state.base import WriteOrigin
 from registry.values.text.quote import first_few
-
-T = TypeVar("T")
 
 #: How often `apply` plans again because another release or a rollout has come in between.
 _RETRIES_MAX: Final = 3
@@ -320,7 +316,7 @@ def _concerned(plan: Plan) -> list[str]:
     return sorted({*plan.claims, *plan.taken_over, *apps})
 
 
-async def _until_unmoved(release: Callable[[], Awaitable[T]]) -> T:
+async def _until_unmoved[T](release: Callable[[], Awaitable[T]]) -> T:
     """Await `release`, and repeat it after a conflict, such as a change since its plan."""
     for _ in range(_RETRIES_MAX):
         try:

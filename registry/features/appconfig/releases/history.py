@@ -4,8 +4,6 @@ The history consists of the application's own rollouts. Before it had a revision
 served its repository's full releases (heads), so those count too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

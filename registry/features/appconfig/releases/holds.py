@@ -3,8 +3,6 @@
 The rules are those of `registry/docs/rollouts.md`: "A bad release is rolled back", "Roll back".
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Validates each application of a release, and either rejects its change or plans its rollout."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final

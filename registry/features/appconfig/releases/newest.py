@@ -1,7 +1,5 @@
 """Finds the newest stored files of an application, whether or not they are served."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from registry.features.appconfig.files.content import Content

@@ -3,8 +3,6 @@
 The rules are those of "Two changes at once" in `registry/docs/rollouts.md`.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from registry.api_objects.reasons import Reason

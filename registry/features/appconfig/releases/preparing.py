@@ -4,8 +4,6 @@ No lock is held, so a slow release delays no other. The work is based on one sna
 If an affected application has changed since, `apply` refuses the result and the work is repeated.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from functools import partial

@@ -1,8 +1,6 @@
 """What a client asks the leader to release, and the plan that it gets."""
 
-from __future__ import annotations
-
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
 
@@ -29,6 +27,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     type: str = ""  # "text", "json", or "" to keep the type of the present value
     is_secret: bool = False
 
+    @override
     def __repr__(self) -> str:
         return f"Assignment({self.name!r})"
 

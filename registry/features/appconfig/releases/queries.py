@@ -3,10 +3,8 @@
 A token sees an application's files only if it may read all of `config/APP/`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
 from msgspec.structs import replace
@@ -120,9 +118,11 @@ class ListReleases(Listing[Summary], tag="config-release-list", frozen=True, kw_
     authorize = any_token
     visible = unfiltered
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.app) and not may_list(permissions, self.app)
 
+    @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Summary, None, int]:
         current = current_of(reader, self.app)
         for each in RELEASES.scan(reader, reverse=True):
@@ -147,12 +147,14 @@ class GetSummary(Query[Summary | Refused], tag="config-release-state", frozen=Tr
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Summary | Refused]:
         release = get_release(reader, self.number)
         if release is None or not may_see(permissions, release):
             return 0, unknown_release(self.number)
         return 0, summary_of(permissions, reader, release)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         release = get_release(reader, self.number)
         rollouts = rollouts_in(reader, release) if release else []
@@ -194,10 +196,12 @@ class GetRelease(
     filtered_by = ("key",)
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.app:
             validate_reader(permissions, folder_of(self.app))
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, StoredRelease | Refused]:

@@ -3,13 +3,11 @@
 `apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, override
 
 from msgspec.structs import replace
 
@@ -159,6 +157,7 @@ class PurgeRelease(Command[None], tag="config-release-purge", frozen=True, kw_on
 
     is_slow = True
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         release = get_release(reader, self.number)
         # Refuse a release that does not exist yet. Before `apply` runs, another team could create a
@@ -167,6 +166,7 @@ class PurgeRelease(Command[None], tag="config-release-purge", frozen=True, kw_on
             raise NotFound(unknown_release(self.number).reason)
         validate_writer(permissions, (*release.applications, *release.claims))
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if (release := get_release(tx, self.number)) is None:
             return unknown_release(self.number)

@@ -4,8 +4,6 @@ The result chooses the advice, and can make `resume` refuse. It never ends a hol
 because an edit that looks like a correction may keep the mistake.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from registry.features.appconfig.files.content import Content

@@ -1,7 +1,5 @@
 """Releases, plans and overrides in requests and responses of the API."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Annotated, Any, Literal
 

@@ -3,8 +3,6 @@
 All functions but `pack` run in the sandbox. They import the parsers only there.
 """
 
-from __future__ import annotations
-
 import heapq
 import zlib
 from collections.abc import Mapping

@@ -5,11 +5,10 @@ passed again. A run counts only if it began after the agent received the request
 clocks of different hosts are compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
+from itertools import batched
 from typing import Final
 
 from registry.agent.caller import Caller
@@ -119,8 +118,7 @@ class Attester:
     async def _send(self, token: str, service: str, due: list[_Request]) -> bool:
         agent = self._agent
         caller = Caller.of(agent, agent.acl.tokens.for_sync(token))
-        for at in range(0, len(due), CONFIRMED_AT_ONCE):
-            part = tuple(due[at : at + CONFIRMED_AT_ONCE])
+        for part in batched(due, CONFIRMED_AT_ONCE, strict=False):
             command = ConfirmChecks(node=agent.node_name, service=service, instances=part)
             try:
                 await caller.write(command)

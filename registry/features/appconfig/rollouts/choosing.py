@@ -1,23 +1,18 @@
 """Chooses which instances get the release in a rollout step. All functions are pure."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from registry.features.appconfig.rollouts.fleet import Candidate
 from registry.features.appconfig.rollouts.records import LEFT, Instance, Rollout, Trial
 from registry.values.catalog import PASSING
 
-T = TypeVar("T")
-K = TypeVar("K", bound=Hashable)
-
 #: At most one in this many instances restarts at a time, both per service and per group.
 PACE: Final = 4
 
 
-def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+def grouped[T, K: Hashable](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     groups: dict[K, list[T]] = {}
     for each in items:
         groups.setdefault(key(each), []).append(each)

@@ -1,8 +1,6 @@
 """The commands that advance or end a rollout, from the leader or from an operator."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 from msgspec.structs import replace
 
@@ -81,9 +79,11 @@ class _Steering(Command[None], frozen=True, kw_only=True):
 
     is_slow = True  # it may update the rows of thousands of instances
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_rollback(permissions, self.app)
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         if (rollout := unfinished_rollout(tx, self.app)) is None:
             return Refused(f"no release of {self.app} is being rolled out", "conflict")
@@ -100,9 +100,11 @@ class _Steering(Command[None], frozen=True, kw_only=True):
 class PromoteRollout(_Steering, tag="config-rollout-promote", frozen=True, kw_only=True):
     """Serve the release to all instances, and stop watching them."""
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         validate_writer(permissions, [self.app])
 
+    @override
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         end_rollout(tx, rollout, State.PROMOTED, Reason(detail=self.reason))
 
@@ -110,6 +112,7 @@ class PromoteRollout(_Steering, tag="config-rollout-promote", frozen=True, kw_on
 class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=True):
     """Stop giving the release to further instances. A failure still rolls it back."""
 
+    @override
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if not rollout.is_paused:
             put_rollout(tx, replace(rollout, is_paused=True))
@@ -119,6 +122,7 @@ class PauseRollout(_Steering, tag="config-rollout-pause", frozen=True, kw_only=T
 class ResumeRollout(_Steering, tag="config-rollout-resume", frozen=True, kw_only=True):
     """Continue a paused rollout. Its instances have to pass their checks again."""
 
+    @override
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if rollout.is_paused:
             rollout = _afresh(tx, rollout)
@@ -150,6 +154,7 @@ class ApproveRelease(Command[None], tag="config-release-approve", frozen=True, k
 
     is_slow = True
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         release = get_release(reader, self.number)
         # Refuse a release that does not exist yet. Before `apply` runs, the approver could create a
@@ -161,6 +166,7 @@ class ApproveRelease(Command[None], tag="config-release-approve", frozen=True, k
         if not is_second_person(permissions, reader, release):
             raise PermissionDenied("Permission denied: a release is approved by a second person")
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         found = (get_rollout(tx, app, self.number) for app in dict.fromkeys(self.applications))
         waiting = [each for each in found if each and each.state is State.WAITING]
@@ -192,6 +198,7 @@ class LeaderCommand(Command[None], frozen=True, kw_only=True):
     is_slow = True
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         rollout = attended_rollout(tx, self.app)
         if rollout is None or rollout.number != self.number or not self.fits(rollout):
@@ -213,9 +220,11 @@ class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=T
 
     state: State
 
+    @override
     def fits(self, rollout: Rollout) -> bool:
         return rollout.phase != RETURNING
 
+    @override
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         withdraws = self.state in (State.FAILED, State.UNCONFIRMED)
         end_rollout(tx, rollout, self.state, Reason(detail=self.reason), withdraws=withdraws)
@@ -224,6 +233,7 @@ class EndRollout(LeaderCommand, tag="config-rollout-end", frozen=True, kw_only=T
 class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, kw_only=True):
     """Serve the current release to all instances at once, and abort a running rollout."""
 
+    @override
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         running = unfinished_rollout(tx, self.app)
         if running is not None and running.state is State.RUNNING:
@@ -247,6 +257,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
     steps: tuple[Step, ...] = ()  # the updated plan of steps, if any
     gaps: tuple[Gap, ...] = ()
 
+    @override
     def fits(self, rollout: Rollout) -> bool:
         """Whether the rollout may enter `self.phase`.
 
@@ -256,6 +267,7 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
             return self.phase in (STARTING, BAKING, CONFIRMING, rollout.phase)
         return self.phase in (rollout.phase, "")
 
+    @override
     def change(self, tx: Transaction, rollout: Rollout) -> None:
         if not self.phase:
             end_activity(tx, self.app)

@@ -1,8 +1,6 @@
 """The query and the command with which an agent confirms that checks have passed again."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 from msgspec.structs import replace
 
@@ -35,10 +33,12 @@ class AskedChecks(
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[tuple[int, int]]]:
         asked = (each for each in TRIALS.scan(reader, fold(self.node)) if each.asked_index)
         return 0, sorted({(bucket_of(each.instance.id), each.asked_index) for each in asked})
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (asked_topic(self.node),)
 
@@ -53,9 +53,11 @@ class ConfirmChecks(Command[None], tag="config-confirm-checks", frozen=True, kw_
 
     repeatable = True
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("service", self.service, "write")
 
+    @override
     def apply(self, tx: Transaction) -> None:
         for instance, index in self.instances:
             service = get_service(tx, self.node, instance)

@@ -3,8 +3,6 @@
 The rules are those of "Rollouts" in `registry/docs/config-reference.md`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple

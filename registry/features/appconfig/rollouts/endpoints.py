@@ -1,7 +1,5 @@
 """The endpoints that read, promote, pause and resume a rollout."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ Each change is recorded by the same command that makes it. So even a short failu
 also if the leader changes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

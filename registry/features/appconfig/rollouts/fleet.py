@@ -1,7 +1,5 @@
 """The instances of an application, as the catalog and their reports show them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 

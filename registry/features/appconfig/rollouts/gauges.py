@@ -1,7 +1,5 @@
 """Metrics of rollouts. They are computed from the replicated state, so every server has them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from registry.agent.telemetry.server_gauges import StateGauge

@@ -3,8 +3,6 @@
 Each judge runs in its own task, so that a slow judge does not block the leader's work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial

@@ -5,8 +5,6 @@ the clocks of two servers are never compared. Time without a leader, in which no
 recorded, does not count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Sequence
@@ -160,7 +158,7 @@ class _Attendant:
     async def _propose(self, command: LeaderCommand | ConfirmChecks) -> None:
         try:
             await self._server.state.propose(command)
-        except (NotLeader, StorageError):
+        except NotLeader, StorageError:
             raise
         except RegistryError as error:
             logger.warning("could not advance a rollout: release=%d error=%s", self._number, error)

@@ -1,7 +1,5 @@
 """How a rollout begins and ends, and what that does to the instances of its application."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Decides how a new release begins for one application: at once, or in which steps."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple

@@ -1,8 +1,6 @@
 """The query that returns a rollout, limited to what a token may see."""
 
-from __future__ import annotations
-
-from typing import Annotated, Literal
+from typing import Annotated, Literal, override
 
 from msgspec.structs import replace
 
@@ -156,12 +154,14 @@ class GetRollout(
     filtered_by = ("key", "node", "service")
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if self.is_brief:
             permissions.validate("key", prefix_of(self.app), "read")
         elif not may_list(permissions, self.app):
             validate_reader(permissions, folder_of(self.app))
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, RolloutObject | Refused]:
@@ -183,5 +183,6 @@ class GetRollout(
         brief = progress_of(Permissions(), reader, rollout)  # as for a token without any right
         return 0, replace(brief, terms=times if rollout.steps else None)
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (rollout_topic(self.app),)

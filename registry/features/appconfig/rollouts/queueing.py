@@ -9,8 +9,6 @@ A later release takes what it sets out of the queued edits. So these never overl
 any order. The leader begins them (`releases/dequeueing.py`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ can still have a phase: *baking* while a release without canaries is monitored, 
 while instances switch back after a rollback.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

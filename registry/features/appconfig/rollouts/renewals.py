@@ -3,8 +3,6 @@
 The leader takes the next renewal of the lease as the confirmation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field

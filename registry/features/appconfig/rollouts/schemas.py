@@ -1,7 +1,5 @@
 """The objects of rollouts in the API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

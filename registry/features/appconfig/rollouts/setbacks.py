@@ -1,7 +1,5 @@
 """Finds the files of an application that went back last. Only the leader and queries use this."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from registry.api_objects.rollouts import State

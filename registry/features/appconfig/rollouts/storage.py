@@ -8,8 +8,6 @@
 An application has at most one unfinished rollout, `Current.rollout`, apart from its queue.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, Final, cast

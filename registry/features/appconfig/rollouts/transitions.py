@@ -1,7 +1,5 @@
 """The legal changes of a rollout's state. `storage.put_rollout` checks each write against them."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

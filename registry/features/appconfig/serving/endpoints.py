@@ -1,7 +1,5 @@
 """`/v1/appconfig/APP`, the reports of instances, and `/v1/release/status/APP`."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Annotated, Final
 
@@ -373,7 +371,16 @@ def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
         )
 
     warnings = (status.warnings.get(at, "") for at in range(len(status.reports)))
-    rows = list(map(show, throttle.through(status.reports), status.health, status.served, warnings))
+    rows = list(
+        map(
+            show,
+            throttle.through(status.reports),
+            status.health,
+            status.served,
+            warnings,
+            strict=False,
+        )
+    )
     return ReleaseStatusObject(
         status.release, status.repository, status.is_behind, rows, status.rollout
     )

@@ -1,7 +1,5 @@
 """`api.configurations`: the reads of the config server for plugins."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import partial

@@ -4,10 +4,8 @@ Ids are hashed to a fixed number of buckets, each with a topic. So an agent wait
 instances with one small read, and is rarely woken by unrelated instances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import Annotated
+from typing import Annotated, override
 
 from registry.features.appconfig.store.reports import BUCKETS, bucket_of
 from registry.state.acl.declarations import any_token, unfiltered
@@ -55,10 +53,12 @@ class WatchInstances(Query[list[int]], tag="config-watch-instances", frozen=True
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[int]]:
         indexes = bucket_indexes(reader, self.buckets)
         return max(indexes, default=0), indexes
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return tuple(map(bucket_topic, self.buckets))
 

@@ -4,8 +4,6 @@ Each key is one line: a line break, its name as in a JSON string, a tab, and its
 The sandbox writes the lines once for all readers.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -16,8 +16,6 @@ because Spring watches the contexts one after another.
 Keys that were stored below the prefix before it was reserved can still be listed and deleted.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Accepts and describes the names of variables that the program of an instance does not get."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ Only whole files are served by name. `releases/comparing.py` compares other file
 values, so an edit that keeps those would reach all instances without a rollout or an approval.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

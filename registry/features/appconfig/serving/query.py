@@ -1,9 +1,7 @@
 """The query for the sources of a configuration, or for one file. The agent merges the sources."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, override
 
 import msgspec
 from msgspec.structs import replace
@@ -162,9 +160,11 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
     authorize = any_token
     visible = unfiltered
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         return Selection(self.app, self.profiles).prefixes
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
         # "default" needs no permission of its own: some clients always have to name a profile.
         named = (each for each in self.profiles if each != DEFAULT)
@@ -196,6 +196,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         )
         return max([index, *bucket_indexes(reader, self._buckets)]), served
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         served = served_topics(current_of(reader, self.app))
         # The claims also decide about `other_name_error`.

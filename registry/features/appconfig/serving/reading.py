@@ -7,8 +7,6 @@ which is then not cached. Its ETag comes from the masked rendering, so that the 
 a guessed secret.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from bisect import bisect_left

@@ -1,12 +1,10 @@
 """The command that stores instances' reports, and the query that tells which need storing."""
 
-from __future__ import annotations
-
 import enum
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice, repeat
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -139,12 +137,14 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
         copies = [replace(first, instance=it) for first in self.notices[:1] for it in self.others]
         return [*self.notices, *copies]
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", prefix_of(self.app), "read")
         found = (get_service(reader, each.node, each.instance) for each in self.all_notices)
         for name in dict.fromkeys(each.name for each in found if each):
             validate_stored(permissions, "service", name, "write")
 
+    @override
     def apply(self, tx: Transaction) -> Refused | None:
         members = member_services(tx, current_of(tx, self.app))
         for at, (notice, missed) in enumerate(_paired(self.all_notices, self.missed)):
@@ -233,9 +233,11 @@ class CheckReports(
 
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", prefix_of(self.app), "read")
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, list[tuple[Outcome, str]]]:

@@ -5,8 +5,6 @@ only recognized error types and existing setting names are kept. The rejection s
 text is dropped.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

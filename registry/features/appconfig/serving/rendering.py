@@ -4,8 +4,6 @@ The agent imports this module only to pass its functions to the sandbox. The par
 inside the functions, so that the agent does not load them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -6,8 +6,6 @@ restore. So a report is stored even if its instance registers late, and is sent 
 have lost it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -16,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -45,8 +43,6 @@ from registry.state.base import ReadOptions
 
 logger = logging.getLogger("registry.appconfig")
 
-R = TypeVar("R", CheckReports, StoreReports)
-T = TypeVar("T")
 
 #: How long a report is delayed, so that several can be sent together.
 LINGER_S: Final = 0.05
@@ -431,7 +427,9 @@ class Outbox:
             self._drop(oldest.key)
 
 
-async def _send_at_level(send: Callable[[R], Awaitable[T]], request: R) -> T:
+async def _send_at_level[R: (CheckReports, StoreReports), T](
+    send: Callable[[R], Awaitable[T]], request: R
+) -> T:
     """Send reports without the fields for which the servers lack the feature level."""
     try:
         return await send(request)

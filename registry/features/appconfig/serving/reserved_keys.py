@@ -1,7 +1,5 @@
 """Makes the leader refuse KV writes below `_appconfig/`, whose keys `kv_view` computes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final
 

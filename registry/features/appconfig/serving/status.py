@@ -1,9 +1,7 @@
 """The query for the release of an application, and for what its instances report."""
 
-from __future__ import annotations
-
 from functools import cache
-from typing import Annotated
+from typing import Annotated, override
 
 import msgspec
 from msgspec.structs import replace
@@ -66,9 +64,11 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
     filtered_by = ("node", "service")
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", prefix_of(self.app), "read")
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Status]:
         served = current_of(reader, self.app)
         services = sorted(member_services(reader, served))
@@ -107,6 +107,7 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
             warnings,
         )
 
+    @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         current = current_of(reader, self.app)
         served = *served_topics(current), head_topic(current.repository), pins_topic(self.app)
@@ -143,4 +144,6 @@ def _warnings(
             unused = unused_in(choice.canary_revision).warning(report.profiles)
         return f"{unused} {missed_warning(permissions, reader, current.app, report)}".strip()
 
-    return {at: text for at, text in enumerate(map(warning, reports, choices)) if text}
+    return {
+        at: text for at, text in enumerate(map(warning, reports, choices, strict=False)) if text
+    }

@@ -1,7 +1,5 @@
 """Describes the profiles of a reader that select nothing. They are lawful, but often mistyped."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterator, Sequence
 from functools import cached_property

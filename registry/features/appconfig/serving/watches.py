@@ -3,8 +3,6 @@
 They come from the functions that answer HTTP requests, so a watch sees what a client sees.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final

@@ -5,8 +5,6 @@ names, a `deny` rule for either name covers the file. A rule that allows only th
 more specific, and wins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from registry.acl.permissions import Permission, Permissions

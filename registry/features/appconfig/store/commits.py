@@ -6,8 +6,6 @@ A row says only which release has the commit's files, and what was refused. Whet
 served is worked out at each read, in `releases/commit_results.py`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

@@ -6,8 +6,6 @@ An application with a row has its own revision. Any other application is served 
 release (the head) of the repository that claims its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Final
 

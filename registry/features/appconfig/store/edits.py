@@ -4,8 +4,6 @@ Two releases can overlap in time, and either may fail. With its edit, the change
 be repeated on a revision that has, or lacks, the change of the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

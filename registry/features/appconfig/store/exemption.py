@@ -6,8 +6,6 @@ Lower levels served more files by name (`Content.fetchable_paths`). A program ma
 file, so the files of those releases stay readable.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

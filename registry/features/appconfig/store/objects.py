@@ -7,8 +7,6 @@ A file or a parsed document is compressed, and its id is its digest. So are revi
 whose ids have a prefix. A secret has a random id, since a digest would confirm a guess of it.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from functools import lru_cache

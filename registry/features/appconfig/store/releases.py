@@ -5,8 +5,6 @@
 What became of a release is stored for each of its applications, in `rollouts/storage.py`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

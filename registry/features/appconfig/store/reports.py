@@ -4,8 +4,6 @@ config-reports    application, node, instance -> Report
 config-reporters  node, instance              -> Reporter
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from typing import Annotated, Final, Literal

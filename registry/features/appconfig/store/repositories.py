@@ -6,8 +6,6 @@
 A claim is the name of an application, or a prefix of names that ends in `*`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Final
 

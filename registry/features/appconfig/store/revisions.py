@@ -3,8 +3,6 @@
 The sandbox imports this module, so it must not import the replicated state.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ config/APP/rollback           write: go back, pause and resume
 approvals/APP                 write: approve the release of another person
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

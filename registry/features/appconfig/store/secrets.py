@@ -1,8 +1,6 @@
 """Reads of the secrets of releases."""
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 from registry.features.appconfig.store.objects import OBJECTS, SECRET
 from registry.state.acl.declarations import any_token, unfiltered
@@ -28,6 +26,7 @@ class ReadSecrets(SecretsQuery[_Secrets], tag="config-secrets", frozen=True, kw_
     # seen the name.
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, _Secrets]:
         wanted = (each for each in self.ids[:SECRETS_MAX] if each.startswith(SECRET))
         found = ((each, OBJECTS.get(reader, each)) for each in wanted)

@@ -1,7 +1,5 @@
 """`/v1/internal/ui`: nodes and services with their health, for the web UI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from registry.http import subjects

@@ -1,9 +1,7 @@
 """`/v1/internal/ui`: what fails and since when, for the web UI. These reads never block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -22,9 +20,6 @@ from registry.values.catalog import CRITICAL, fold
 from registry.values.health.capacity import CheckState, ServiceState, Triage, triage
 from registry.values.health.failures import Diagnosis, ExaminedService, group_failures
 
-Row = TypeVar("Row")
-T = TypeVar("T")
-
 routes = Routes(is_namespaced=True)
 
 _SERVICE: Final = Parameter("service", "Only this service.")
@@ -33,15 +28,17 @@ _HARMED: Final = Parameter(
 )
 
 
-async def _read(request: ApiRequest, query: Query[list[Row]]) -> ReadResult[list[Row] | Pages[Row]]:
+async def _read[Row](
+    request: ApiRequest, query: Query[list[Row]]
+) -> ReadResult[list[Row] | Pages[Row]]:
     return await ask(request, query, at_once=True, takes_pages=True)
 
 
-def _unchanged(row: Row) -> Row:
+def _unchanged[Row](row: Row) -> Row:
     return row
 
 
-async def _list(
+async def _list[Row, T](
     request: ApiRequest, query: Query[list[Row]], view: Callable[[Row], T]
 ) -> ReadResponse[list[T]]:
     meta = await _read(request, query)
@@ -122,5 +119,5 @@ async def _read_zones(request: ApiRequest, failing: list[CheckState]) -> Iterabl
     return _rows(await _read(request, NodeZones()))
 
 
-def _rows(meta: ReadResult[list[Row] | Pages[Row]]) -> Iterable[Row]:
+def _rows[Row](meta: ReadResult[list[Row] | Pages[Row]]) -> Iterable[Row]:
     return meta.value.rows() if isinstance(meta.value, Pages) else meta.value

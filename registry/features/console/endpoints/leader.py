@@ -1,7 +1,5 @@
 """`/v1/internal/ui/leader`: whether there is a leader, and if not, why. It needs no leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Literal, cast
 
@@ -110,7 +108,7 @@ async def _age_ms(request: ApiRequest) -> int | None:
     nothing = ChangedAfter(index=0, parts=())
     try:
         found = await replace(request.caller, token="").read(nothing, _ANY_AGE)
-    except (NoLeader, NotLeader):
+    except NoLeader, NotLeader:
         return None
     return None if found.last_contact_ms >= NEVER_MS else found.last_contact_ms
 

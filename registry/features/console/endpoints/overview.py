@@ -1,7 +1,5 @@
 """`/v1/internal/ui`: totals, problems, locks and the state of servers, for the web UI."""
 
-from __future__ import annotations
-
 from typing import Literal, TypedDict, cast
 
 import msgspec

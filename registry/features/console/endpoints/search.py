@@ -1,7 +1,5 @@
 """The searches of the web UI: keys by name, and nodes and instances by id or address."""
 
-from __future__ import annotations
-
 from typing import Any, TypedDict
 
 import msgspec

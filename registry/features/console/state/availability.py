@@ -8,8 +8,6 @@ A service's history is kept after its last instance is gone, because many outage
 all instances. A service imported from Consul gets a history when an instance changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -3,12 +3,10 @@
 The answers depend on the time, so these queries do not block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 from functools import lru_cache, partial
 from itertools import groupby
-from typing import Final
+from typing import Final, override
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -45,9 +43,11 @@ class ServiceStates(Listing[ExaminedService], tag="service-states", frozen=True,
     authorize = any_token
     visible = unfiltered
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return _hides_all_instances(permissions) or (bool(self.name) and self.may_hide(permissions))
 
+    @override
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[ExaminedService, None, int]:
@@ -90,9 +90,11 @@ class NodeStates(Listing[CheckState], tag="node-states", frozen=True, kw_only=Tr
     authorize = any_token
     visible = unfiltered
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.name) and self.may_hide(permissions)
 
+    @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[CheckState, None, int]:
         of_all = (each.checks for each in NODE_CHECKS.scan(reader))
         for checks in [node_level_checks(reader, self.name)] if self.name else of_all:
@@ -114,6 +116,7 @@ class NodeZones(Listing[NodeZone], tag="node-zones", frozen=True, kw_only=True):
     authorize = any_token
     visible = rows_where(may_read_node)
 
+    @override
     def rows(self, reader: Reader) -> Generator[NodeZone, None, int]:
         for each in NODES.scan(reader):
             yield NodeZone(each.node, locality_of(each))

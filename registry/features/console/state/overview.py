@@ -1,9 +1,7 @@
 """Small queries of the web UI, such as the number of keys and the waits for locks."""
 
-from __future__ import annotations
-
 from itertools import islice
-from typing import Final
+from typing import Final, override
 
 from registry.acl.permissions import Permissions
 from registry.state import kv
@@ -27,6 +25,7 @@ class KvCount(Query[int], tag="kv-count", frozen=True, kw_only=True):
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, int]:
         rows = rows_under(reader, kv.ENTRIES)
         if not permissions.allows_all("key", "read"):
@@ -46,6 +45,7 @@ class LockWaits(MemoryQuery[list[tuple[bytes, int]]], tag="lock-waits", frozen=T
     authorize = any_token
     visible = rows_where(lambda permissions, row: permissions.allows("key", row[0], "read"))
 
+    @override
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
         keys = kv.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)
         count_of = memory.topics.count

@@ -5,11 +5,10 @@ background after a few milliseconds. Rows that the token may not read are skippe
 compared. Otherwise the time of a search would tell whether hidden rows match.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from itertools import islice
+from typing import override
 
 import msgspec
 
@@ -44,12 +43,15 @@ class KvSearch(Query[FoundKeys], tag="kv-search", frozen=True, kw_only=True):
     visible = unfiltered
     filtered_by = ("key",)
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         return [b""]
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.may_hide(permissions)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, FoundKeys]:
         keys = tuple(islice(_keys(fold(self.text), permissions, reader), KEYS_MAX + 1))
         return table_index(reader), FoundKeys(keys[:KEYS_MAX], more=len(keys) > KEYS_MAX)
@@ -96,9 +98,11 @@ class CatalogSearch(Query[FoundPlaces], tag="catalog-search", frozen=True, kw_on
     visible = unfiltered
     filtered_by = ("node", "service")
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.may_hide(permissions)
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, FoundPlaces]:
         matches = _places(fold(self.text), permissions, reader)
         best = heapq.nsmallest(PLACES_MAX + 1, matches, key=lambda place: not place.exact)

@@ -11,10 +11,8 @@ seconds.
 The table is part of the state, so new servers and backups include it.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
-from typing import Final
+from typing import Final, override
 
 import msgspec
 
@@ -111,6 +109,7 @@ class ChangeTimes(Query[list[tuple[int, int]]], tag="change-times", frozen=True,
     authorize = any_token
     visible = unfiltered
 
+    @override
     def run(self, reader: Reader) -> tuple[int, list[tuple[int, int]]]:
         rows = _rows(reader)
         return rows[-1][0] if rows else 0, rows

@@ -9,8 +9,6 @@ registrations then replace ours. Its keyring and tokens replace ours only if Con
 them, because ours may be newer.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 import time

@@ -4,8 +4,6 @@ The files have nearly the same members as the API's request bodies, so the API's
 Later versions only add members. An unusable file raises `ValueError` or `ConfigError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds a Consul process that still uses a data directory."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

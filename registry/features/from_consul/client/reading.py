@@ -1,13 +1,10 @@
 """Reads the data directory of a Consul client, and reports what cannot be imported."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from registry.agent import identity
 from registry.agent.acl import tokens
@@ -30,8 +27,6 @@ from registry.features.from_consul.client.formats import (
 )
 from registry.hooks import CheckType
 from registry.membership.shell.files import parse_keyring
-
-T = TypeVar("T")
 
 _KEYRING = "serf/local.keyring"
 _WAN_KEYRING = "serf/remote.keyring"
@@ -105,7 +100,7 @@ class ConsulFiles:
                 found[report.check_id] = report
         return found
 
-    def _each(
+    def _each[T](
         self, folder: str, read: Callable[[bytes, Sequence[CheckType], Dropped], T]
     ) -> Iterator[tuple[str, T]]:
         for name in self._names_in(folder):

@@ -1,7 +1,5 @@
 """The answers of `/v1/agent/consul-files`."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ the files that have the same format. Our files move to a subdirectory at our fir
 Consul has run.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Most agents never get such a request, so the handlers import what they need.
 """
 
-from __future__ import annotations
-
 from registry.agent.facade import AgentFacade
 from registry.features.from_consul.hand_back.answers import ConsulFilesObject, ConsulFilesReport
 from registry.http.api import ApiRequest, Routes

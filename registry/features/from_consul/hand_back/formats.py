@@ -1,7 +1,5 @@
 """Makes the JSON files in which Consul keeps its registrations: `client.formats` in reverse."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from functools import cache

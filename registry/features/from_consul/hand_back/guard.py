@@ -1,7 +1,5 @@
 """Keeps writes frozen while Consul can start in the leader's data directory, or has run there."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

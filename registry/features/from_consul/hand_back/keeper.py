@@ -1,7 +1,5 @@
 """Writes an agent's data as files for Consul (a *hand-back*), and keeps those files current."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -9,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade, OwnServer
@@ -33,7 +31,6 @@ from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")
 
-T = TypeVar("T")
 
 #: How often Consul's files are refreshed, since heartbeats, tokens, keys and members still change.
 #: This needs a timer, because the expiry in a TTL check's file moves without any event.
@@ -212,7 +209,7 @@ def _ttl_states(checks: list[LocalCheck], now: float) -> Iterator[File]:
             yield formats.state_file(check, expires)
 
 
-async def _on_disk(work: Callable[[], T]) -> T:
+async def _on_disk[T](work: Callable[[], T]) -> T:
     """Run `work` in a thread.
 
     If cancelled, still wait for the thread, so that the caller holds its lock until the work ends.

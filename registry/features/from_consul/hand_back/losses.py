@@ -4,8 +4,6 @@ Whatever is not known to be Consul's is reported, so a new feature needs no entr
 and the definitions in files are judged by `consul validate`; `watches` and `formats` list the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path

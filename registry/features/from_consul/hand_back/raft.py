@@ -7,8 +7,6 @@ A barrier keeps Consul from starting. It is removed last and put back first, so 
 with a partial or withdrawn state. The functions block, and raise `OSError`.
 """
 
-from __future__ import annotations
-
 import lzma
 import os
 import shutil

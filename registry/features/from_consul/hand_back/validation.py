@@ -4,8 +4,6 @@ The program and its arguments come only from this host: see `installed_program`.
 quote secrets, so callers get only the names of keys and files from it. The functions block.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

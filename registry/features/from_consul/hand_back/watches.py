@@ -3,8 +3,6 @@
 This lists what Consul is known to accept, so a new type or key of ours needs no entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ That recovery crashes on a write that Consul has split into several entries (ove
 a snapshot already has it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -5,8 +5,6 @@ how far the move has got, so one atomic write does both. Renaming `raft` would n
 would start without data. All functions raise `OSError`.
 """
 
-from __future__ import annotations
-
 import fcntl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

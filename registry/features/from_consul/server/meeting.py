@@ -4,14 +4,13 @@ They talk over the server port, with its usual encryption. They cannot use gossi
 Consul's servers may still run in the pool.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from typing import override
 from urllib.parse import urlsplit
 
 from registry.agent.encryption.rules import security_rules
@@ -41,6 +40,7 @@ _METHOD = "from-consul.offer"
 
 
 class _Listener(RpcServer):
+    @override
     def log_refusal(self, host: str, reason: str) -> None:
         """Log a refused connection only at DEBUG.
 
@@ -116,6 +116,6 @@ class Meeting:
                 return set()
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 found = await resolve(host, port, type=socket.SOCK_STREAM)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return set()
         return {format_address((str(each[4][0]), port)) for each in found}

@@ -4,8 +4,6 @@ Progress is recorded only in the fence file (see `fence`). Until that says `MOVE
 has never been used, so after a crash the move simply starts over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tempfile

@@ -13,8 +13,6 @@ So Consul can start everywhere until all servers are here and the state is known
 cluster has Consul's voters, and each server joins only once, so only one cluster can get a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

@@ -5,8 +5,6 @@ any index that a client has seen. So the blocking query of a client that has mis
 at once.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

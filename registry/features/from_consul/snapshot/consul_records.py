@@ -4,8 +4,6 @@ Consul has accepted these records, so they are stored without the validation tha
 For example, a session stays even if its node is missing: its holder relies on its locks.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Converts Consul's `state.bin`, record by record."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from types import ModuleType
 from typing import IO, Final

@@ -1,7 +1,5 @@
 """Converts the state in a Consul snapshot into a dump in our format, ready to be restored."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine, Iterable

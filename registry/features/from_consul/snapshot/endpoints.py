@@ -1,7 +1,5 @@
 """`/v1/snapshot/consul`: saves the replicated state in Consul's format."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import IO, Any
 

@@ -1,7 +1,5 @@
 """Writes our state as a snapshot of Consul. Both functions block, and raise `StorageError`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from typing import IO, Any, Final

@@ -4,8 +4,6 @@ It is SQLite's temporary database: a private file in TMPDIR that is gone when th
 Client agents convert snapshots too, and have no storage engine.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Puts each of our tables in exactly one group, by how the export to Consul treats it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 

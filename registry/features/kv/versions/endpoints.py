@@ -1,7 +1,5 @@
 """`/v1/history` and `/v1/history-rollback`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

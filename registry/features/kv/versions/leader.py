@@ -1,7 +1,5 @@
 """The leader's task that replicates the setting `kv_versions`, and drops expired versions."""
 
-from __future__ import annotations
-
 import logging
 import time
 from dataclasses import dataclass, field

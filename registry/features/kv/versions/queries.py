@@ -1,10 +1,8 @@
 """Reads of versions, filtered by the reader's permissions. None of them blocks."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -22,13 +20,11 @@ from registry.features.kv.versions.storage import (
 )
 from registry.state.acl.declarations import unfiltered
 from registry.state.authors import shown_author
-from registry.state.base import Query, Refused, T_co
+from registry.state.base import Query, Refused
 from registry.state.indexes import state_index
 from registry.storage.store import Reader
 from registry.values.text.quote import quote
 from registry.values.text.times import time_text
-
-T = TypeVar("T")
 
 #: The maximum page size. The server enforces it even if an agent asks for more.
 LIMIT_MAX: Final = 1000
@@ -71,7 +67,7 @@ class DifferencePage(msgspec.Struct, frozen=True):
     has_more: bool  # whether more keys differ than fit into one transaction
 
 
-class _KeysQuery(Query[T_co], frozen=True, kw_only=True):
+class _KeysQuery[T = object](Query[T], frozen=True, kw_only=True):
     """A read of one key, or of the readable keys with a prefix."""
 
     key: bytes
@@ -79,16 +75,20 @@ class _KeysQuery(Query[T_co], frozen=True, kw_only=True):
 
     visible = unfiltered
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         if not self.is_prefix:
             permissions.validate("key", self.key, "read")
 
+    @override
     def listed_prefixes(self) -> list[bytes]:
         return [self.key] if self.is_prefix else []
 
+    @override
     def may_hide(self, permissions: Permissions) -> bool:
         return self.is_prefix and permissions.hides_some("key", self.key)
 
+    @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         # Ignore what the query found. Otherwise the "filtered" header would reveal whether a
         # guessed prefix ever had keys.
@@ -133,6 +133,7 @@ class ListVersions(
     start: bytes = b""
     limit: int = 50
 
+    @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, VersionPage | Refused]:
         histories = Histories(reader)
         limit = min(max(self.limit, 1), LIMIT_MAX)
@@ -164,6 +165,7 @@ class FindVersion(
 
     at: Point
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, Revision | Refused | None]:
@@ -190,6 +192,7 @@ class CompareVersions(
 
     before: Point
 
+    @override
     def run_as(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, DifferencePage | Refused]:
@@ -205,7 +208,7 @@ class CompareVersions(
         return 0, DifferencePage(page.items, has_more=False)
 
 
-class _Page(Generic[T]):
+class _Page[T]:
     def __init__(self, limit: int) -> None:
         self.items: list[T] = []
         self._limit = limit

@@ -7,10 +7,8 @@ causes it does the first piece, and the leader proposes `TidyVersions` for the o
 `apply` depends on the constants here, so changing any of them needs a new feature level.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 import msgspec
 
@@ -96,6 +94,7 @@ class SetVersioning(Command[None], tag="versions-set", frozen=True, kw_only=True
         names = {each.name for each in status.prefixes}
         return names == set(self.prefixes) and status.limits == self.limits
 
+    @override
     def apply(self, tx: Transaction) -> None:
         writer = _Writer.of(tx)
         if not writer.status.removed:
@@ -120,9 +119,11 @@ class PurgeVersions(Command[Purged], tag="versions-purge", frozen=True, kw_only=
     is_prefix: bool = False
     start: bytes = b""
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         permissions.validate("key", self.key, "write-tree" if self.is_prefix else "write")
 
+    @override
     def apply(self, tx: Transaction) -> Purged:
         writer = _Writer.of(tx)
         keys = [self.key]
@@ -150,6 +151,7 @@ class TidyVersions(Command[None], tag="versions-tidy", frozen=True, kw_only=True
 
     authorize = servers_only
 
+    @override
     def apply(self, tx: Transaction) -> None:
         _Writer.of(tx).tidy(tx)
 

@@ -1,8 +1,6 @@
 """The transaction of a rollback. It may have more keys than a client's transaction."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final
+from typing import Annotated, Final, override
 
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
@@ -28,6 +26,7 @@ class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
     rpc_name = ""
     timer = ""
 
+    @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         verbs = {each.verb for each in self.operations}
         if not verbs or verbs - {"cas", "delete-cas"}:  # an empty transaction would need no token
@@ -35,5 +34,6 @@ class RestoreKeys(Txn, tag="versions-restore", frozen=True, kw_only=True):
         for each in self.operations:
             permissions.validate("key", each.key, "write")
 
+    @override
     def apply(self, tx: Transaction) -> TxnOutcome:
         return TxnOutcome(errors=super().apply(tx).errors)

@@ -4,8 +4,6 @@ A rollback is one ordinary transaction, so permissions and validators apply as f
 uses `cas` and `delete-cas`: if a key has changed since the plan was made, nothing is written.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -15,8 +15,6 @@ command leaves a `TreeDeletion`, and the leader adds the version to each key lat
 A read never guesses. If the versions do not tell what a key held, the answer is `UNKNOWN`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from typing import Annotated, Final

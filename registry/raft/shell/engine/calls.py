@@ -8,8 +8,6 @@ One append or read is in flight at a time, and the next batch gathers meanwhile.
 answer is lost is sent again. It names its position, so the engine takes it only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

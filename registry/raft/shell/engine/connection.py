@@ -1,11 +1,8 @@
 """Wraps an engine plugin's log, adding timeouts and turning its errors into `EngineUnavailable`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from typing import TypeVar
 
 import msgspec
 
@@ -13,8 +10,6 @@ from registry.errors import EngineUnavailable, RegistryError
 from registry.hooks import AppendRefused, EngineDescription, ExternalLog, Item, LogTrimmed
 from registry.raft.shell.engine.records import first_record
 from registry.raft.shell.parts import OpenLog, ShellParts
-
-T = TypeVar("T")
 
 _CLOSE_LIMIT_S = 1.0
 
@@ -42,7 +37,7 @@ class LogConnection:
         self._log: ExternalLog | None = None
         self._host = ""
 
-    async def call(
+    async def call[T](
         self, call: Callable[[ExternalLog], Awaitable[T]], *, is_limited: bool = True
     ) -> T:
         """Call the log, with a timeout if `is_limited`.
@@ -56,7 +51,7 @@ class LogConnection:
                     opened = await self._open_log(self._engine, self._name)
                     self._log = self._log or opened  # `reopen` may have connected meanwhile
                 return await call(self._log)
-        except (AppendRefused, LogTrimmed):
+        except AppendRefused, LogTrimmed:
             raise
         except Exception as error:  # a plugin's library has errors of its own
             if limit.expired():
@@ -94,7 +89,7 @@ class LogConnection:
     async def versions(self, prefix: str) -> Mapping[str, int]:
         return await self.call(lambda log: log.versions(prefix))
 
-    async def get_json(self, key: str, kind: type[T]) -> tuple[T | None, int]:
+    async def get_json[T](self, key: str, kind: type[T]) -> tuple[T | None, int]:
         """Return an item's decoded value and its version, or (None, 0) if the item is missing."""
         if (item := await self.get(key)) is None:
             return None, 0

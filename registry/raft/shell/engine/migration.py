@@ -1,7 +1,5 @@
 """Creates and checks a new log in an engine, before the cluster migrates to it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import aclosing, suppress

@@ -7,8 +7,6 @@ A *gap* record holds the place of an entry that the engine lost and no server co
 Its term is 0 if unknown. A server that needs that entry loads a snapshot.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable

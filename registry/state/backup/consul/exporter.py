@@ -4,12 +4,10 @@ Consul restores a snapshot in one transaction, so a single rejected record fails
 silently ignores unknown fields, even if a name differs only in letter case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import IO, Any, Final, NamedTuple, TypeVar
+from typing import IO, Any, Final, NamedTuple
 
 import msgpack  # type: ignore[import-untyped]
 import msgspec
@@ -24,8 +22,6 @@ from registry.values.consul_report import ConsulReport, add_finding
 from registry.values.proxy_settings import Setting, Settings
 from registry.values.text.api_names import api_name
 from registry.values.text.durations import parse_duration
-
-_Record = TypeVar("_Record", bound=msgspec.Struct)
 
 _INDEX_RECORD: Final = 16
 
@@ -72,7 +68,7 @@ class Exporter:
         """Whether the state is from a secondary datacenter. Always False without ACLs."""
         return bool(cluster_identity(self.reader).primary_origin)
 
-    def scan(self, table: Table[_Record], *parts: str) -> Iterator[_Record]:
+    def scan[Record: msgspec.Struct](self, table: Table[Record], *parts: str) -> Iterator[Record]:
         return self.throttle.through(table.scan(self.reader, *parts), items_per_look=1)
 
     def write(self, record_type: int, value: Any) -> None:

@@ -4,13 +4,11 @@ Most fields have the same name as ours in another spelling (`CreateIndex`, `crea
 type annotations of our records drive the reading. An empty value may be nil or missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from math import isfinite
 from types import UnionType
-from typing import Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -20,8 +18,6 @@ from registry.values.fields.absent_features import DEFAULT_SCOPE
 from registry.values.fields.bounds import Unsigned
 from registry.values.proxy_settings import Setting
 from registry.values.text.times import pack_go_time, unpack_go_time
-
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 #: The Unix epoch in Go's time, which counts seconds since the year 1.
 _YEAR_1970_S: Final = 62_135_596_800
@@ -100,7 +96,7 @@ class Fields:
         time_ms = (seconds - _YEAR_1970_S) * 1000 + nanoseconds // 10**6
         return GoTime(max(1, time_ms), nanoseconds % 10**6, zone_s)
 
-    def build(self, kind: type[_Struct], /, **stated: Any) -> _Struct:
+    def build[Struct: msgspec.Struct](self, kind: type[Struct], /, **stated: Any) -> Struct:
         """Build a `kind` from the unread fields. `stated` sets fields directly instead."""
         for name, spelling, read, default in _readers(kind):
             if name in stated:

@@ -1,11 +1,9 @@
 """`Importer`, with which each feature converts its records from a Consul snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, override
 
 import msgspec
 
@@ -21,8 +19,6 @@ from registry.storage.store import Reader
 from registry.values.consul_report import ConsulReport, add_finding
 from registry.values.fields.absent_features import DEFAULT_SCOPE
 from registry.values.text.quote import quote
-
-_Record = TypeVar("_Record", bound=msgspec.Struct)
 
 
 class Destination(msgspec.Struct, frozen=True):
@@ -60,7 +56,8 @@ class ImportTransaction(Transaction):
         super().__init__(below, index, now_ms)
         self.record_indexes = index, index
 
-    def with_indexes(self, new: _Record, old: Any) -> _Record:
+    @override
+    def with_indexes[Record: msgspec.Struct](self, new: Record, old: Any) -> Record:
         created, modified = self.record_indexes
         return msgspec.structs.replace(new, create_index=created, modify_index=modified)
 

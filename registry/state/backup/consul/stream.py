@@ -4,17 +4,13 @@ The file is a MessagePack map with `LastIndex`, and then a type and a value for 
 is one byte. Texts and bytes are both "raw", so all are read as bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sized
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 import msgpack  # type: ignore[import-untyped]
 
 from registry.errors import Corrupt
 from registry.values.sizes.value_room import LARGEST
-
-_Collection = TypeVar("_Collection", bound=Sized)
 
 #: Bounds of one record. They limit the memory that a hostile file can take.
 RECORD_BYTES_MAX: Final = 2 * LARGEST.value_bytes
@@ -79,7 +75,7 @@ class RecordStream:
         self._bytes_left -= len(piece)
         return piece
 
-    def _counted(self, collection: _Collection) -> _Collection:
+    def _counted[Collection: Sized](self, collection: Collection) -> Collection:
         self._values_left -= len(collection) + 1
         if self._values_left < 0:
             raise BadRecord(f"it has more than {RECORD_VALUES_MAX} values")

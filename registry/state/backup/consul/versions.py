@@ -1,7 +1,5 @@
 """The versions of Consul for which a snapshot can be written, and the fields that they lack."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What the run itself has disturbed, and when."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

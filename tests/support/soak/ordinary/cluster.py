@@ -1,7 +1,5 @@
 """Three servers and two client agents from `registry init`, and the programs on their hosts."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

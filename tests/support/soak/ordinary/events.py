@@ -4,8 +4,6 @@ The first server and the first client are never stopped, because a restart would
 the same reason, that server is made the leader again after each killed one.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

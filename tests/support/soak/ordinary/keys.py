@@ -1,7 +1,5 @@
 """Keys are written through every agent, while watches, blocking queries and locks follow them."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

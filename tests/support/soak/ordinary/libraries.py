@@ -1,7 +1,5 @@
 """The plugins of the campaign `libraries` run as checks, as a watch handler and as a validator."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A Redis server on each client runs under `appconfig exec`, and gets good and bad releases."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import socket

@@ -1,7 +1,5 @@
 """Runs the jobs in threads, and the events between them, and collects what goes wrong."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Service files with script checks are edited and broken, while DNS is asked at every agent."""
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -1,7 +1,5 @@
 """Access control of requests for what the agent holds itself."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

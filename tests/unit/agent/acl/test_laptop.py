@@ -1,7 +1,5 @@
 """What protects an agent without access control: against web pages, and against the network."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Plugins open nothing by default, and those of this repository respect the permissions of a
 token."""
 
-from __future__ import annotations
-
 import pytest
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response

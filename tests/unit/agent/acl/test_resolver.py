@@ -1,7 +1,5 @@
 """How long a client agent trusts a token, and what it does while no server answers."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any, cast

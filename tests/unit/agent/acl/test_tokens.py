@@ -1,7 +1,5 @@
 """The agent's own tokens, and the parts of the agent that use them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import uuid

@@ -1,7 +1,5 @@
 """`context.api` on one agent: its operations, the declared permissions, watches and snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """A plugin has the transforms of a file's service run again."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`context.store` on one agent."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from typing import Any
 

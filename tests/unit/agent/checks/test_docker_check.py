@@ -1,7 +1,5 @@
 """Docker checks, against a server that answers like Docker's API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """A new check type is one module, and its name in the list of the built-in types."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

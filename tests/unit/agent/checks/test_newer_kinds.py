@@ -1,7 +1,5 @@
 """UDP, HTTP/2 and OS service checks, and TCP over TLS, against real servers on the loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import subprocess
@@ -47,7 +45,7 @@ async def listening(serve: Serve, tls: ssl.SSLContext | None = None) -> AsyncIte
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await serve(reader, writer)
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             """The client has disconnected."""
         finally:
             writer.close()

@@ -1,7 +1,5 @@
 """The agent's own overload makes checks late, never critical; the tests move time by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

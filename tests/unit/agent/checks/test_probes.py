@@ -1,7 +1,5 @@
 """HTTP, TCP and gRPC checks against real servers on the loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import json
@@ -50,7 +48,7 @@ class Target:
             body = await reader.readexactly(int(headers.get("content-length", ["0"])[0]))
             self.requests.append((head[0], headers, body))
             await self._answer(head[0].split()[1], writer)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

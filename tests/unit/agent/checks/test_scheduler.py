@@ -1,7 +1,5 @@
 """Intervals of checks, and thresholds for their results; the tests move time by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

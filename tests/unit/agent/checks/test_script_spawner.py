@@ -1,7 +1,5 @@
 """The spawner, with real processes: what a script inherits, and which processes are killed."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """Script checks with real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import time

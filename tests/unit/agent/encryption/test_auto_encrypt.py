@@ -1,7 +1,5 @@
 """Client agents get their certificates from the servers."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Whole agents with TLS and gossip keys."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import ssl

@@ -1,7 +1,5 @@
 """Warnings of certificates that expire: which ones count, when, and where they appear."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -1,7 +1,5 @@
 """With TLS and the gossip key, a connection is encrypted once, and both sides prove the key."""
 
-from __future__ import annotations
-
 import ssl
 from base64 import b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """Which callers a server port accepts, by the configuration of both sides."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import ssl

@@ -1,7 +1,5 @@
 """The local state of a node, without an agent around it."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.agent.local.state import LocalState

@@ -1,7 +1,5 @@
 """Anti-entropy: partial and full syncs, failures, and changes by other clients."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Concurrent registrations share writes to the disk, and behave as if they ran one by one."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Iterator

@@ -1,7 +1,5 @@
 """A check keeps its state, counters and deadlines through restart, reload and registration."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import AsyncIterator

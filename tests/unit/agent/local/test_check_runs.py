@@ -1,7 +1,5 @@
 """Alias checks of services on this node."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

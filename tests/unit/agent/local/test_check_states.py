@@ -1,7 +1,5 @@
 """States of checks: reports of applications, and results of runs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

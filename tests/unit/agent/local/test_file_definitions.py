@@ -1,7 +1,5 @@
 """Definitions from files, and the changes of a reload."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import pytest

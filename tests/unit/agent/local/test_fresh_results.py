@@ -1,7 +1,5 @@
 """Which results count as a pass since some time, and when a check runs early."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from functools import partial

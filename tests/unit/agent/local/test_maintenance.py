@@ -1,7 +1,5 @@
 """Maintenance mode of a service and of the node."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.agent.local.state import LocalState

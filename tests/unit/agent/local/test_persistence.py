@@ -1,7 +1,5 @@
 """Restarts of the agent: restored registrations and states, and unreadable files."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

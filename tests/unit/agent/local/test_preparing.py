@@ -1,7 +1,5 @@
 """Validating checks, and creating their runners."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

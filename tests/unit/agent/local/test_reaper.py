@@ -1,7 +1,5 @@
 """Services that stay critical are deregistered."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.agent.local.state import LocalState

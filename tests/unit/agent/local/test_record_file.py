@@ -1,7 +1,5 @@
 """The file of registrations after crashes, failed writes and many changes."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Registering, changing and removing services and checks."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.agent.local.state import LocalState

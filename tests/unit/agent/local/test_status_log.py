@@ -1,7 +1,5 @@
 """A change of a check's status is logged once, with its output."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

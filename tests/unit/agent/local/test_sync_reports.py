@@ -1,7 +1,5 @@
 """When the agents of a fleet sync."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

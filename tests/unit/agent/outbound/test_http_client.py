@@ -1,7 +1,5 @@
 """The HTTP client of checks and watch handlers, against servers that send given bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import socket

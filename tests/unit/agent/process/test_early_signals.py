@@ -1,7 +1,5 @@
 """Signals at each stage of an agent's start."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a plain agent does not load, and how rarely an idle one wakes up (performance.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """Log files across restarts, with logrotate, and on a disk that fails."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """A plugin's threads and child processes neither stop the agent nor hold up its exit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """What an agent tells systemd."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Time limits for the exit of a process, tested in separate processes."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The steps of a server before its agent ends."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

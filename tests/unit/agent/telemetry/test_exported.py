@@ -1,7 +1,5 @@
 """The metrics of running agents, under the names that alerts for Consul use."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

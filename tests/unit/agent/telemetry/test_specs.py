@@ -1,7 +1,5 @@
 """The reference of the metrics describes what the code records."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

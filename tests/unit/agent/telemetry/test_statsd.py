@@ -1,7 +1,5 @@
 """The lines of statsd and DogStatsD, and the sinks that send them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

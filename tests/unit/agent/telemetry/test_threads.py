@@ -1,7 +1,5 @@
 """`Metrics` is not thread-safe, so an agent must change it only on its event loop."""
 
-from __future__ import annotations
-
 import threading
 
 import msgspec

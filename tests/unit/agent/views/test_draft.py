@@ -1,7 +1,5 @@
 """From any earlier result, the steps of a server give an agent the latest one."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rule for whether a kept result may answer, and the age that it is given."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The views of a server follow its own state."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

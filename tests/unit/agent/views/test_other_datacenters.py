@@ -1,7 +1,5 @@
 """A cached read of another datacenter gets the last answer while that datacenter is away."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """The answers of an agent show each change that it has confirmed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

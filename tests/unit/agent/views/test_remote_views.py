@@ -1,7 +1,5 @@
 """The views of a client agent, with real servers. `tests/simulation` has them under faults."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

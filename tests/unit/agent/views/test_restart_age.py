@@ -1,7 +1,5 @@
 """Whether a server's state may answer after a restart without a leader, and with which age."""
 
-from __future__ import annotations
-
 import time
 from unittest.mock import Mock
 

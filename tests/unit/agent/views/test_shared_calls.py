@@ -1,7 +1,5 @@
 """Equal reads of a configuration that begin together share one call to a server."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The file of views: what it keeps, and when it is ignored."""
 
-from __future__ import annotations
-
 import time
 from contextlib import nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The table of views stays within its memory, whatever clients ask for."""
 
-from __future__ import annotations
-
 from registry.agent.views.table import ViewTable
 from registry.server.views.messages import VIEWS_MAX
 

@@ -1,7 +1,5 @@
 """Built-in watch handlers, tested with real programs and a real endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

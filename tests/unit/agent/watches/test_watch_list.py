@@ -1,7 +1,5 @@
 """What the log and `registry watches` say about the watches of an agent with access control."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Watches: when they call their handler, with which data, and how they handle failures."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Who the records name after a login, and the manual's rule for CI jobs."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -1,7 +1,5 @@
 """Binding rules never give more because a claim is missing or has unusual characters."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.errors import Rejected

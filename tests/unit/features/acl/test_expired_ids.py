@@ -1,7 +1,5 @@
 """An expired token may be stored for another day. From level 6, its ids are free meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.features.acl.state.bootstrap import BootstrapAcl

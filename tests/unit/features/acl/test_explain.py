@@ -1,7 +1,5 @@
 """Denials explain themselves, and `explain` answers what would happen."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

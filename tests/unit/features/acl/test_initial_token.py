@@ -1,7 +1,5 @@
 """The token from `acl.tokens.initial_management`."""
 
-from __future__ import annotations
-
 from support.access.guarded import Guarded
 
 

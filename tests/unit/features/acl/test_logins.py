@@ -1,7 +1,5 @@
 """Login on a running server: plugins, forged commands, races and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from hashlib import sha256

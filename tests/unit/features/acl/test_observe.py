@@ -1,7 +1,5 @@
 """Observe mode, and the policies that are suggested from what it records."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

@@ -1,7 +1,5 @@
 """Auth methods, binding rules and their tokens in the replicated state."""
 
-from __future__ import annotations
-
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import (
     GROUP_MAX,

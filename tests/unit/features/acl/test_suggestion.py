@@ -1,7 +1,5 @@
 """Suggested rules allow all needs and nothing can be taken from them; the record is bounded."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Templated policies, the read-only policy, and the other later parts of access control."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import httpx

@@ -1,7 +1,5 @@
 """With the feature disabled, nothing is administered, and all is still enforced."""
 
-from __future__ import annotations
-
 import logging
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """Each test of the config server also checks the table of a rollout's states."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from unittest.mock import Mock, patch
 

@@ -1,7 +1,5 @@
 """What the web UI reads: the list of applications, and configurations with masked secrets."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

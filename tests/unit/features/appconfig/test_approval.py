@@ -1,7 +1,5 @@
 """Which releases need approval, and who may give it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

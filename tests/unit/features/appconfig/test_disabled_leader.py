@@ -1,7 +1,5 @@
 """A leader on which the config server is off refuses the writes that it cannot judge."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.calls.base import with_token

@@ -1,7 +1,5 @@
 """`context.api.configurations` and `context.api.releases`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

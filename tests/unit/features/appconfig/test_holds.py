@@ -1,7 +1,5 @@
 """What the author of new files is told after a rollback, and what `resume` refuses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

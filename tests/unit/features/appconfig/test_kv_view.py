@@ -1,7 +1,5 @@
 """The computed keys below `_appconfig/`."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode
 

@@ -1,7 +1,5 @@
 """A restored backup may lack a row. A request then fails with an error that names the row."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Two changes at once. The canary never confirms a release, so each test decides its fate."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

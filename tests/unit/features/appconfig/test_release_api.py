@@ -1,7 +1,5 @@
 """`/v1/release/…` of an agent with access control."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """What the leader refuses before the log has it, also if an agent has checked nothing."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Releases in the replicated state: their objects, their refusals, and their bounds."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

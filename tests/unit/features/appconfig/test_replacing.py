@@ -1,7 +1,5 @@
 """Each application has its own rollout, and a release meets the one that is running."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

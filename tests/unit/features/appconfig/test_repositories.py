@@ -1,7 +1,5 @@
 """A repository is served as it is, and no repository disturbs another."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

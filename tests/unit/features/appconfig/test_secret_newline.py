@@ -1,7 +1,5 @@
 """`release set -secret` stores its input unchanged, and warns of the newline that `echo` adds."""
 
-from __future__ import annotations
-
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
 

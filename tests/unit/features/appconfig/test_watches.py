@@ -1,7 +1,5 @@
 """Watches of configurations, and that a watch in a file sees what `registry watch` sees."""
 
-from __future__ import annotations
-
 import json
 import logging
 from io import BytesIO, TextIOWrapper

@@ -1,7 +1,5 @@
 """What a whole agent writes into its audit log, and what it never writes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Audit files under rotation, and with a disk that fails or hangs."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

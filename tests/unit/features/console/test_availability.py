@@ -1,7 +1,5 @@
 """The availability of a service is the time in which it had a healthy instance."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import patch
 

@@ -3,8 +3,6 @@
 The tests need no Node.js.
 """
 
-from __future__ import annotations
-
 import re
 from html.parser import HTMLParser
 

@@ -1,7 +1,5 @@
 """How failures are grouped and ranked, from the state."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates

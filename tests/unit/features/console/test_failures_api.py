@@ -1,7 +1,5 @@
 """What a real agent shows about failures: drains, and the last releases."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from types import SimpleNamespace

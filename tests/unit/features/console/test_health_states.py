@@ -1,7 +1,5 @@
 """The health of services and nodes: flapping, recoveries, availability, and the cache."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

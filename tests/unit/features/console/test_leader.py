@@ -1,7 +1,5 @@
 """`/v1/internal/ui/leader` names the cause of an outage. A browser test has a real lost quorum."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

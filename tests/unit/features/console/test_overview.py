@@ -1,7 +1,5 @@
 """Data for the web UI other than the catalog and the KV store."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any

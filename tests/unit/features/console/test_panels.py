@@ -1,7 +1,5 @@
 """Plugins' panels: where they are shown, what they may return, and their sandbox."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """What the hooks of the console add to an agent, and what remains without them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

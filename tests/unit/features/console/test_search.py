@@ -1,7 +1,5 @@
 """The searches find names and addresses, and only those that the token may read."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions

@@ -1,7 +1,5 @@
 """What the endpoints of the searches return."""
 
-from __future__ import annotations
-
 import httpx
 
 

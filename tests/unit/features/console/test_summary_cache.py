@@ -1,7 +1,5 @@
 """Cached summaries of services are the same as newly computed ones."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

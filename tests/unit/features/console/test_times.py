@@ -1,7 +1,5 @@
 """The table of change times: precise for recent changes, and always small."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Totals for the overview of the web UI."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.features.console.endpoints import overview

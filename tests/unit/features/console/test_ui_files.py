@@ -1,7 +1,5 @@
 """Serving the files of the web UI, and no other files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Decoding questions, and encoding and truncating replies."""
 
-from __future__ import annotations
-
 import random
 import struct
 from contextlib import suppress

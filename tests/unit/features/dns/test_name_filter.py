@@ -1,7 +1,5 @@
 """A name that does not exist costs no scan of the catalog, and the answers stay the same."""
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import random

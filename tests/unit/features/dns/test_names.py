@@ -1,7 +1,5 @@
 """Parsing of names."""
 
-from __future__ import annotations
-
 import dns.name
 import pytest
 from dns.rdatatype import RdataType

@@ -1,7 +1,5 @@
 """Records: metadata as TXT, and values that are too long or large for DNS."""
 
-from __future__ import annotations
-
 import dns.rdata
 import pytest
 from dns.rdtypes.ANY.TXT import TXT

@@ -1,7 +1,5 @@
 """Answers from the views of a server, as dnspython decodes them."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

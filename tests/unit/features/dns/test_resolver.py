@@ -1,7 +1,5 @@
 """Questions to the resolver and their answers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

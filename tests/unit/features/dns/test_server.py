@@ -1,7 +1,5 @@
 """DNS over real sockets: UDP, TCP, recursors and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -267,7 +265,7 @@ async def test_an_answer_comes_from_the_address_of_the_question(
     caplog.set_level(logging.DEBUG, "registry.agent.dns")
     try:
         open_socket(ListenAddress(address), socket.SOCK_DGRAM).close()
-    except (ConfigError, OSError):
+    except ConfigError, OSError:
         pytest.skip("no IPv6 here")
     async with serving(make_facade(backend=await backend_with()), address) as running:
         hosts = ["127.0.0.1", "127.1.2.3", *(["::1"] if address == "::" else [])]

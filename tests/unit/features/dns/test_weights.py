@@ -1,7 +1,5 @@
 """The share of traffic that each address gets from A and AAAA answers. The seeds are fixed."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 import pytest

@@ -1,7 +1,5 @@
 """DNS, prepared queries, the health API and `registry why` agree on who gets traffic."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import dns.asyncquery

@@ -1,7 +1,5 @@
 """Remote execution on one agent: jobs in the KV store, announced by events."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Who runs an external check, and which result counts."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.agent.outbound.networks import AllowedNetworks

@@ -1,7 +1,5 @@
 """External checks on agents with access control, against real targets."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import AsyncIterator

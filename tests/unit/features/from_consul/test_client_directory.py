@@ -3,8 +3,6 @@
 `testdata/consul-1.7.3.json` has the files that this version left after a SIGKILL.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

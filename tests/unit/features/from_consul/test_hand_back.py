@@ -1,7 +1,5 @@
 """An agent writes Consul's files. `tests/from_consul` starts a real Consul on them."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """The move of a single server in its directory. Made-up records stand for what Consul reads."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which server brings the state in a move in place. Each server's id is also its address."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

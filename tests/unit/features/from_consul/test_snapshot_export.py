@@ -1,7 +1,5 @@
 """Snapshots for Consul. A real one judges them in `tests/from_consul/test_written_snapshot.py`."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The conversion of Consul's records: what is taken, skipped and refused, and damaged files."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 import tarfile

@@ -3,8 +3,6 @@
 `answers.json` has its answers by path. All secrets in both files were made for this test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """The built-in login type: signatures, claims, its configuration, and keys from a URL."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import json

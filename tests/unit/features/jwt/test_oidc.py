@@ -3,8 +3,6 @@
 tests/clients/test_oidc_provider.py has a real one.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Logins of the type `kubernetes`, against a stub of the cluster's API."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The endpoints of versions, on a real agent with access control."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Versions in the replicated state: exact answers or refusals, limits, and work in pieces."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`/v1/lease` and `api.leases`, with access control."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.errors import PermissionDenied

@@ -1,7 +1,5 @@
 """The leader's timers with the real state, on a manual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

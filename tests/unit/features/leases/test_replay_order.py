@@ -1,7 +1,5 @@
 """The order in which an agent registers lost leases again."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from registry.features.leases.relay import _in_turns

@@ -1,7 +1,5 @@
 """Configuration entries: storing them, and compare-and-set."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.features.mesh.entries import (

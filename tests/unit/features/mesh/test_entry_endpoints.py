@@ -1,7 +1,5 @@
 """Configuration entries: normalized and rejected request bodies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

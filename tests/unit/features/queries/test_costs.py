@@ -1,7 +1,5 @@
 """A template costs a server little, whoever sends it, and whatever name it is rendered for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

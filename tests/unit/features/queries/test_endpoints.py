@@ -1,7 +1,5 @@
 """The endpoints of prepared queries."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Prepared queries: definitions, templates and results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

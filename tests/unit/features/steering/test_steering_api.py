@@ -1,7 +1,5 @@
 """`/v1/drains`, `/v1/weights` and `api.drains`, with access control."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Drains and weights in the replicated state: whom they reach, and what they outlast."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

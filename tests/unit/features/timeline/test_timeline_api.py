@@ -1,7 +1,5 @@
 """`/v1/timeline` of real agents: authors, rights, restores, and following it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """`context.api.timeline`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the timeline records, what it folds, and what it keeps."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

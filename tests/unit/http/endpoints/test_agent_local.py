@@ -1,7 +1,5 @@
 """The agent's services, checks and maintenance mode over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any

@@ -5,8 +5,6 @@ Clients block on all endpoints while random commands are applied one by one.
 show more than their query watches.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

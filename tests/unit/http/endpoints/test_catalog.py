@@ -1,7 +1,5 @@
 """The endpoints of the catalog and of health."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Out-of-range numbers and deeply nested data are rejected before they reach the state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import httpx

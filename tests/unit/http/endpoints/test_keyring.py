@@ -1,7 +1,5 @@
 """`/v1/operator/keyring` with gossip pools that a test defines."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Awaitable, Callable
 from typing import Any

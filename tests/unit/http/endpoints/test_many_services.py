@@ -1,7 +1,5 @@
 """`/v1/health/services`: the health of many services in one read."""
 
-from __future__ import annotations
-
 import asyncio
 
 from support.access.guarded import Guarded, guarded_agent

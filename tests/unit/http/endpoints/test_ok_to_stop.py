@@ -1,7 +1,5 @@
 """`ok-to-stop`, `/v1/status/ready` and the default of `min_quorum` on whole agents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

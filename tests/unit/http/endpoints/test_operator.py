@@ -1,7 +1,5 @@
 """The operator endpoints with unusual parameters and bodies."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

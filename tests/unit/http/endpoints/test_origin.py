@@ -1,7 +1,5 @@
 """A write command contains who requested it and why."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.state.base import Command, WriteOrigin

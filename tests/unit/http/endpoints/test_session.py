@@ -1,7 +1,5 @@
 """`/v1/session/`: forms of request bodies, and responses."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,13 +4,11 @@ Random commands are applied in small batches. The client disconnects now and the
 its last id.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
 from collections.abc import AsyncIterator
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import AsyncMock
 
 import msgspec
@@ -38,8 +36,6 @@ from support.http_api.endpoints import TABLES
 from support.http_api.mirror import Mirror
 from support.inputs.random_commands import RandomCommands
 from support.runs.seeds import is_random, seed_from
-
-B = TypeVar("B", bound=InstantBackend)
 
 SEED = seed_from("REGISTRY_STREAM_SEED")
 HISTORIES = int(os.environ.get("REGISTRY_STREAM_HISTORIES", "40" if is_random() else "8"))
@@ -153,7 +149,7 @@ def apply(backend: InstantBackend, *commands: Command) -> None:
     backend.machine.apply(entries)
 
 
-def begun(made: B) -> B:
+def begun[B: InstantBackend](made: B) -> B:
     """Return a backend whose log is not empty, as in every cluster with a leader."""
     made.machine.apply([Entry(10, 1, EntryKind.NOOP)])
     return made

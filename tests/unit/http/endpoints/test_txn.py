@@ -1,7 +1,5 @@
 """`/v1/txn`: reading operations and returning results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Lamport clocks."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.serf.clocks import TIME_MAX, LamportClock

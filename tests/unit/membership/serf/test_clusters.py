@@ -1,7 +1,5 @@
 """Members of two clusters on one virtual network never end up in one pool."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.addresses import format_address

@@ -1,7 +1,5 @@
 """Network coordinates: the distance formula against a recorded number, and convergence."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

@@ -1,7 +1,5 @@
 """User events: how repeats are recognized."""
 
-from __future__ import annotations
-
 from registry.membership.serf.clocks import MESSAGES_PER_SLOT_MAX, SeenMessages
 from registry.membership.serf.messages import BufferedEvent
 

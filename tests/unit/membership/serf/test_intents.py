@@ -1,7 +1,5 @@
 """Intents that arrive before the alive message of their node."""
 
-from __future__ import annotations
-
 from registry.membership.serf.member_table import INTENTS_MAX, IntentKind, RecentIntents
 
 MINUTE_MS = 60_000

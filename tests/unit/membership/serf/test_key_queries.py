@@ -1,7 +1,5 @@
 """Key queries: how a member executes them, and how the asker counts the answers."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

@@ -1,7 +1,5 @@
 """The member table: how reports of the SWIM layer and intents change each status."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.serf.member_table import MemberTable

@@ -1,7 +1,5 @@
 """Queries: repeats, answers and timeouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.serf.clocks import MESSAGES_PER_SLOT_MAX, SeenMessages

@@ -1,7 +1,5 @@
 """The Serf core by itself: cases that the transcripts do not cover."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

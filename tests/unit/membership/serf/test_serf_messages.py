@@ -1,7 +1,5 @@
 """Serf messages: each recorded one decodes to the recorded values and encodes to the same bytes."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ keys A install|use|remove|list KEY | persisted A TOKEN ERROR |
 conflict A B PORT | refused A
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The snapshot file: reading recorded files, and when lines are written."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

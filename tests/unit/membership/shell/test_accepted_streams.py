@@ -1,7 +1,5 @@
 """An accepted gossip connection ends with its pool."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Our servers and Consul's stay out of each other's pool. Members with its tags play Consul."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """The error texts for addresses that cannot be reached."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.errors import RemoteProtocolError

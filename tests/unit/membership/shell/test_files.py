@@ -1,7 +1,5 @@
 """The keyring and snapshot files."""
 
-from __future__ import annotations
-
 import json
 import logging
 import stat

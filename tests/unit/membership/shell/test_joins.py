@@ -1,7 +1,5 @@
 """Joins that run at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """Event queues: events arrive in order, and a slow listener does not delay the others."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.membership.serf.values import SerfEvent, UserEvent

@@ -1,7 +1,5 @@
 """Long messages on streams: their memory limit, and more of them than the thread can decode."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What the cores of a pool take over from the agent's last run."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.agent_tags import RESTART_TAG

@@ -1,7 +1,5 @@
 """Binding one port for UDP and TCP, and collecting datagrams."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

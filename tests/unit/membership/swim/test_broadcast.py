@@ -1,7 +1,5 @@
 """The transmit queue: order, number of transmissions, and replacement of old news."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

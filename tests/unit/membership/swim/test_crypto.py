@@ -1,7 +1,5 @@
 """The keyring, and encryption with its keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.errors import Rejected, RemoteProtocolError

@@ -1,7 +1,5 @@
 """LZW compression: round trips, known streams, and the limits of the decoder."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

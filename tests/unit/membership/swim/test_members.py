@@ -1,7 +1,5 @@
 """The list of nodes: each node is probed in turn, and random choices are fair."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The queue of Serf messages: order, number of transmissions, and limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.interfaces import Recipient

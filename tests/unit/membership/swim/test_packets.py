@@ -1,7 +1,5 @@
 """The layers around messages: order, limits, and refused encryption."""
 
-from __future__ import annotations
-
 import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 

@@ -1,7 +1,5 @@
 """Lifeguard's timeouts and health score, against the values in gossip.md."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.membership.swim.awareness import Awareness

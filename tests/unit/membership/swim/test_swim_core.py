@@ -1,7 +1,5 @@
 """One SWIM core with arbitrary input, and small pools in special situations."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """No sequence of messages breaks SWIM's invariants, and a stale entry in any of its tables does."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

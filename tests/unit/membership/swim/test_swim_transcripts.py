@@ -17,8 +17,6 @@ The node under test is `me`; the other nodes exist only in the messages about th
 Names get addresses by their first letter: `bob` is at 10.0.0.98.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Message fields: which deviations are accepted, and which messages are rejected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack  # type: ignore[import-untyped]  # no stubs are published

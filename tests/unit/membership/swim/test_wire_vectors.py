@@ -1,7 +1,5 @@
 """Every recorded packet and stream decodes to the recorded values and encodes to the same bytes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The handshake and the records of the gossip key, with an attacker between both sides."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

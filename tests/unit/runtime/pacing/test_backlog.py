@@ -1,7 +1,5 @@
 """The order in which a backlog handles its items."""
 
-from __future__ import annotations
-
 import asyncio
 
 from registry.runtime.pacing.backlog import Backlog

@@ -1,7 +1,5 @@
 """Steps run at once while a port has time left, and then take turns by caller."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`Pacer`, with a clock that only the coroutines advance."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The state of access control: its replication, lookups in the primary, expiry and backups."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

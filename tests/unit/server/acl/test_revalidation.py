@@ -1,7 +1,5 @@
 """Which grants an agent drops after it has asked the servers."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """What forged tokens of servers can make a server do."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A server keeps the compiled permissions of live tokens, and drops those of deleted tokens."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from registry.server.acl.authorizer import Authorizer

@@ -1,7 +1,5 @@
 """What an agent may do without a token, and what other callers may not."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """Autopilot: health, promotion and removal of servers. Source: consensus.md, section 12."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

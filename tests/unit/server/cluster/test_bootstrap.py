@@ -1,7 +1,5 @@
 """How a cluster starts: the decision of each server, and several servers that start together."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence

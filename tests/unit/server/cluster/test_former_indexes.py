@@ -1,7 +1,5 @@
 """Indexes after blank servers have replaced a cluster, and reads with an index of a lost state."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from unittest.mock import AsyncMock, Mock

@@ -3,8 +3,6 @@
 The tests write the gossip; everything else is real.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """How long the leader spares a node that gossip misses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import product

@@ -1,7 +1,5 @@
 """The leader checks gossip claims about servers before it accepts them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The answer of `ok-to-stop`: its rules, and what the leader finds out from the voters."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The catalog and the Raft configuration follow the members: the rules and the reconciler."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

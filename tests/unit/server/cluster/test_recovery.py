@@ -1,7 +1,5 @@
 """Manual recovery: how peers.json is read, and how servers behave that were started with one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A server that may have forgotten its promises asks the others before it takes part again."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """After a loss of data, discovery waits for the live agents. At other times it waits for nobody."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

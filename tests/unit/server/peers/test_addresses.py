@@ -1,7 +1,5 @@
 """Server addresses: gossip counts more than the configuration. Two servers may claim one id."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.raft.messages import Configuration

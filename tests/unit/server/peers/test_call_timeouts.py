@@ -1,7 +1,5 @@
 """Calls get their timers late, and still end at their limits."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

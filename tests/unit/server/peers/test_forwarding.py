@@ -1,7 +1,5 @@
 """Three servers in one process, connected over loopback, forward requests to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """An unknown caller sends every command and query with extreme values."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

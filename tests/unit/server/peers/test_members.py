@@ -1,7 +1,5 @@
 """Member tags: which members are servers, and the values read from the tags."""
 
-from __future__ import annotations
-
 from registry.membership.agent_tags import is_client
 from registry.server.peers.members import Members, server_of, servers_of
 from registry.values.members import MemberStatus

@@ -1,7 +1,5 @@
 """Asking several servers at once."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.calls.cluster import PeersCall

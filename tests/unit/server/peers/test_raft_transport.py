@@ -1,7 +1,5 @@
 """Raft over sockets: limited queues, peers that move or disconnect, and false identities."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

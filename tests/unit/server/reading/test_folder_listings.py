@@ -1,7 +1,5 @@
 """Listings that skip entries give the same answers as those that read all of them."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest.mock import patch

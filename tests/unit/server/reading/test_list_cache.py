@@ -1,7 +1,5 @@
 """Cached lists give the same answers as the store, and read and encode only the changed rows."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Lists over the whole catalog equal those of the store, and only changed pages are made again."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import math

@@ -1,7 +1,5 @@
 """The removal of a large node is split into groups, so that the last command has little to do."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A session that is created before the leader has registered its node."""
 
-from __future__ import annotations
-
 from registry.state.base import Refused
 from registry.state.sessions import SessionCreate
 from support.agents.servers import cluster_of

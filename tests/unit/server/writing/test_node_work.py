@@ -1,7 +1,5 @@
 """One write cannot make the servers walk through a large node again and again."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

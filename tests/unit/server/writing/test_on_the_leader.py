@@ -1,7 +1,5 @@
 """The steps of a write run on the leader, also without access control."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

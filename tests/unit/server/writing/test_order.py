@@ -3,8 +3,6 @@
 The tests see only what plugins receive, what clients are told, and what is submitted to the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A refused write changes nothing, even if it is large enough to be split."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -90,7 +88,7 @@ def rows_of(leader: LocalServer) -> dict[bytes, bytes]:
 async def is_refused(leader: LocalServer, command: Command) -> bool:
     try:
         result: Any = await leader.server.write(command)
-    except (OutOfRange, TooLarge):
+    except OutOfRange, TooLarge:
         return True
     return bool(result.errors) if isinstance(result, TxnOutcome) else isinstance(result, Refused)
 

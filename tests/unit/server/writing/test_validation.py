@@ -1,7 +1,5 @@
 """Plugins validate KV writes before they are proposed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

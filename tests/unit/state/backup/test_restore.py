@@ -1,7 +1,5 @@
 """An operator's restore: staging the backup, preparing it, and switching to it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

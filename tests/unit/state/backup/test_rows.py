@@ -1,7 +1,5 @@
 """A restore validates every row, missing rows do no harm, and the invariants find wrong rows."""
 
-from __future__ import annotations
-
 import random
 from types import ModuleType
 from typing import Annotated, Any

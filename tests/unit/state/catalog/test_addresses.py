@@ -1,7 +1,5 @@
 """Finds the owners of an IP address."""
 
-from __future__ import annotations
-
 from registry.state.catalog.commands import Register
 from registry.state.catalog.queries import AddressOwners, FindAddress
 from registry.values.catalog import Service

@@ -1,7 +1,5 @@
 """The catalog: what registrations change, which indexes they raise, and which readers they wake."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Network coordinates of nodes, and sorting by distance."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.acl.permissions import Permissions

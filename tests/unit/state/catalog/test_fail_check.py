@@ -1,7 +1,5 @@
 """The bad news that an agent may report with write on its node."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.acl.permissions import Permissions

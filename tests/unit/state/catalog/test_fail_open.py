@@ -1,7 +1,5 @@
 """Which instances `?passing` returns for a service that fails open."""
 
-from __future__ import annotations
-
 import pytest
 
 from registry.acl.permissions import Permissions

@@ -1,7 +1,5 @@
 """Health queries: checks, and services with their checks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

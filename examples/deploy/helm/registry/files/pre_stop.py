@@ -9,8 +9,6 @@ In a rolling update, the hook then announces a restart. Otherwise, as in the dra
 agent gets only SIGTERM, which is a stop.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,9 +3,7 @@
 Any caller gets this far without a token, and no budget of the server port counts h2's memory.
 """
 
-from __future__ import annotations
-
-from typing import Final
+from typing import Final, override
 
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -28,6 +26,7 @@ _USED_SETTINGS: Final = frozenset(SettingCodes) - {SettingCodes.HEADER_TABLE_SIZ
 class _ClientSettings(Settings):
     """Ignores unused settings. h2 would keep all 65,536 codes, in 50 MiB for each connection."""
 
+    @override
     def __setitem__(self, key: SettingCodes | int, value: int) -> None:
         if key in _USED_SETTINGS:
             super().__setitem__(key, value)

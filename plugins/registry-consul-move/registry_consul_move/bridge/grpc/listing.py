@@ -4,8 +4,6 @@ One write wakes all streams of a service. Those with equal responses share a `Li
 instances that have changed are encoded again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable
 from hashlib import sha256

@@ -4,8 +4,6 @@ Only numbers and types reach the wire. So the fields of an instance are named as
 and the library fills them from its JSON.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, struct_pb2

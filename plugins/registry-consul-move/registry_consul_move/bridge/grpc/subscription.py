@@ -9,8 +9,6 @@ while there is no stream. Hence three rules:
 - A server whose state may be outdated ends its streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ Nothing is queued. A call waits until its replies are sent, and the connection i
 the client keeps reading our replies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Sequence

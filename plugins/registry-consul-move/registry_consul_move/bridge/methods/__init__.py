@@ -5,8 +5,6 @@ address. So the API decides about permissions, limits and filtering. A module ha
 family, and `call.Call` does what they have in common.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

@@ -3,8 +3,6 @@
 Each fails with a text that names the feature.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Final, NoReturn

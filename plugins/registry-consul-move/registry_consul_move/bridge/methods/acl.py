@@ -1,7 +1,5 @@
 """`ACL`: manages tokens, policies, roles, auth methods and binding rules; login and bootstrap."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

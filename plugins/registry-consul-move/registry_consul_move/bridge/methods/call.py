@@ -3,11 +3,9 @@
 Query options, result metadata and errors are the same for all methods, so they are translated here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
@@ -19,8 +17,6 @@ from .. import codec
 from ..caller import ConsulClient
 from ..messages import RATE_LIMITED
 from .rows import Change, Rows, encode_rows, rows_of, unchanged
-
-T = TypeVar("T")
 
 Parameters = Iterable[tuple[str, str]]
 
@@ -133,7 +129,7 @@ class Call:
     def text(self, path: str) -> str:
         return self.argument(path, str)
 
-    def argument(self, path: str, kind: type[T]) -> T:
+    def argument[T](self, path: str, kind: type[T]) -> T:
         """Return a field such as "DirEnt.Flags", or the zero value of `kind` if it is not set.
 
         Raises `CallError` if it has another type.

@@ -1,7 +1,5 @@
 """`Catalog`: nodes and services, and the writes of anti-entropy."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

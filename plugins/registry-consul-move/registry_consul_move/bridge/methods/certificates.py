@@ -8,8 +8,6 @@ A client ignores a root or a certificate unless its index is higher than that of
 which may come from the old servers. So these indexes are times in milliseconds.
 """
 
-from __future__ import annotations
-
 import re
 import time
 import uuid

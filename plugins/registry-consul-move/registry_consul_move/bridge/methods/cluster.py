@@ -1,7 +1,5 @@
 """`Status` and `Coordinate`: the servers, and the round-trip times between nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .call import Call, Methods

@@ -4,8 +4,6 @@ Go cannot decode a struct whose type depends on a field. So the arguments and re
 entries are bytes, with several encoded values in them; the kind comes first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """`Health`: checks, and instances with their checks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .absent import NO_MESH, refuse

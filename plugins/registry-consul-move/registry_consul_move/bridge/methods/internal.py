@@ -1,7 +1,5 @@
 """`Internal`: the listings of Consul's UI, user events, and the gossip keyring."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .. import codec

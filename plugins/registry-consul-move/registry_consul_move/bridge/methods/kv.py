@@ -1,7 +1,5 @@
 """`KVS`: keys and locks."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .. import codec

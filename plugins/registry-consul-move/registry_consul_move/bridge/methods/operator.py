@@ -1,7 +1,5 @@
 """`Operator`: the servers in consensus, autopilot, and usage."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .call import Call, Methods, validated

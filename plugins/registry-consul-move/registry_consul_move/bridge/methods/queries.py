@@ -1,7 +1,5 @@
 """`PreparedQuery`: stores and executes prepared queries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .call import Call, CallError, Methods

@@ -11,8 +11,6 @@ the rules change, the old id is denied, and the agent reads the token again. The
 ids of real policies and roles, which an agent has cached from Consul's servers.
 """
 
-from __future__ import annotations
-
 import hashlib
 import uuid
 from collections.abc import Iterator

@@ -1,19 +1,15 @@
 """Converts long lists from JSON to MessagePack in slices, so that other work is not delayed."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from registry.plugin_api import RelayedResponse
 
 from .. import codec
-
-T = TypeVar("T")
 
 Change = Callable[[Any], Any]
 
@@ -58,7 +54,7 @@ def unchanged(row: Any) -> Any:
     return row
 
 
-async def paced(items: Iterable[T]) -> AsyncIterator[T]:
+async def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield the items, and pause whenever the caller has worked on them for `_SLICE_S`."""
     began_s = time.perf_counter()
     for item in items:

@@ -1,7 +1,5 @@
 """`Session`: the owners of locks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from registry.values.catalog import SERF_CHECK_ID

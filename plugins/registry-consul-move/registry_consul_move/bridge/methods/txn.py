@@ -1,7 +1,5 @@
 """`Txn`: transactions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .call import Call, Methods, validated

@@ -1,7 +1,5 @@
 """Compares the end of a server's log with the log in its engine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -8,8 +8,6 @@ a dump. So the log's generation is stored in an item, which the dump includes, a
 the engine's count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Asks the other servers where their logs end, and answers their questions."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

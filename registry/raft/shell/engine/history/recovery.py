@@ -9,8 +9,6 @@ A server compares the end of its log with the engine's, and finds one of three c
 See "An engine that loses entries" in `registry/raft/external_log/DESIGN.md`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

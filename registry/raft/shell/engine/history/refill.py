@@ -1,7 +1,5 @@
 """Restores the entries that an engine has lost, by appending them from the local log."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -4,8 +4,6 @@ The list is in the engine's item `terms`, and may be incomplete. So it can prove
 has diverged, but not that the log matches.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The engine is read only while the server does not reach a majority of the voters.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

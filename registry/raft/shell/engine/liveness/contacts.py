@@ -5,8 +5,6 @@ so the servers probe each other. Time is counted in rounds of probes: a pause of
 one round, and so it is not mistaken for a silence of the others.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable
 

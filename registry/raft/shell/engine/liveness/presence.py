@@ -5,8 +5,6 @@ Each process of a server rewrites its own item `servers/<process>` twice per lea
 clock, so no clocks are compared, and it must watch for a while before it knows anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

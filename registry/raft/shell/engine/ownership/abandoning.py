@@ -4,8 +4,6 @@ Unlike a migration, a recovery leaves no trace in the old log. Without the mark,
 server that was left out would continue that outdated log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

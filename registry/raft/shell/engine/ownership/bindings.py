@@ -15,8 +15,6 @@ Restoring the database may bring back an earlier owner, so each server also keep
 on its disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging

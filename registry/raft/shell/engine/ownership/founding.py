@@ -10,12 +10,11 @@ Only that leader acts: servers with different databases would otherwise each hav
 other servers follow it as after a migration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
+from typing import override
 
 from registry.errors import EngineUnavailable, RegistryError, Rejected
 from registry.raft.core import RaftCore
@@ -55,6 +54,7 @@ _RETRIES_PER_LEASE = 4
 class TakeoverWaits(EngineUnavailable):
     """The engine works, but new servers must not take over its log: others may still own it."""
 
+    @override
     def __str__(self) -> str:
         return f"this new server does not take over the log in {self.engine}: {self.reason}"
 

@@ -5,8 +5,6 @@ still in use is read from the log itself. So an outdated record cannot revive a 
 has left. All calls may raise `EngineUnavailable`.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 
 import msgspec
@@ -59,7 +57,7 @@ async def read_end(
             configuration = _latest_configuration(entries) or known.configuration
             checksum = records.checksum_of(found[-1])
             known = LogEnd(known.position + len(found), checksum, configuration)
-    except (LogTrimmed, IndexError, ValueError):
+    except LogTrimmed, IndexError, ValueError:
         raise engine.error("the entries after its snapshot are missing or damaged") from None
     return known
 

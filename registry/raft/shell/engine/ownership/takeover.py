@@ -5,8 +5,6 @@ new owner. The new servers then load the snapshot and follow the log like any se
 and are voters when they reach that list. All calls raise `EngineUnavailable`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

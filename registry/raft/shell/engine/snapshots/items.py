@@ -7,13 +7,10 @@ The pieces are written first and the manifest last, so the engine has a complete
 moment. `trimming` decides when. All calls raise `EngineUnavailable`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 import msgspec
 
@@ -25,8 +22,6 @@ from registry.raft.shell.leader_snapshots import applied_meta, throttled
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.snapshots import IncomingSnapshot
 from registry.runtime.compression import LEVEL, fast_zlib
-
-T = TypeVar("T")
 
 MANIFEST_KEY = "snapshot"
 PIECES = "pieces/"
@@ -172,5 +167,5 @@ def _write_piece(incoming: IncomingSnapshot, piece: bytes) -> None:
         raise Corrupt(f"snapshot {incoming.meta.id} is damaged: {error}") from error
 
 
-async def _in_thread(parts: ShellParts, job: Callable[..., T], *arguments: object) -> T:
+async def _in_thread[T](parts: ShellParts, job: Callable[..., T], *arguments: object) -> T:
     return await asyncio.get_running_loop().run_in_executor(parts.executor, job, *arguments)

@@ -1,7 +1,5 @@
 """Loads the engine's snapshot into a server that is blank, or needs entries that were trimmed."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 

@@ -9,8 +9,6 @@ however late they arrive. They rely only on a manifest that was read back, and n
 pieces of later leaders.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Layers, overrides, secrets and the digest."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Files are read as the programs of their field read them."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

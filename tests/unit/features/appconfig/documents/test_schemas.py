@@ -1,7 +1,5 @@
 """Schemas judge the merged result, and overrides get a type."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

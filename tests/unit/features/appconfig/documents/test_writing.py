@@ -1,7 +1,5 @@
 """Independent readers get back what the files had."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tomllib

@@ -1,7 +1,5 @@
 """Agents confirm that checks have run, through whole agents with access control."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

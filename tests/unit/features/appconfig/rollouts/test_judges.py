@@ -1,7 +1,5 @@
 """Plugins judge the steps of a rollout on a real agent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Until the upgrade from level 4 is finished, reports are stored as 0.12 stores them."""
 
-from __future__ import annotations
-
 from support.access.guarded import guarded_agent
 from support.upgrades.open_upgrade import founded_at
 

@@ -1,7 +1,5 @@
 """Rollouts on a real agent. The programs know what they have seen, and are the oracle."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

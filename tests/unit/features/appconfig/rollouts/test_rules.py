@@ -1,7 +1,5 @@
 """The rules of the manual, each from both sides, with real state and the default terms."""
 
-from __future__ import annotations
-
 import cProfile
 import time
 from collections.abc import Iterable

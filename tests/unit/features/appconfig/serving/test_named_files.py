@@ -1,7 +1,5 @@
 """A reader gets only files whose change counts for it, on every route."""
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import AsyncIterator, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Reads of configurations through whole agents."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

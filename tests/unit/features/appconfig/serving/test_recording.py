@@ -1,7 +1,5 @@
 """What the servers make of reports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

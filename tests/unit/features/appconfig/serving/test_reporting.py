@@ -1,7 +1,5 @@
 """Reports of instances, through whole agents."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A profile that selects nothing is served, and reported."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
