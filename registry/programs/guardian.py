@@ -1,8 +1,8 @@
 """The helper processes that start programs for a command, and kill them when the command ends.
 
 This file runs as a standalone script, so it may import only the standard library. After an
-installation, an older command that is still running may start it. So a new field of the job needs
-a default.
+installation, a command of the last release that is still running may start it. So a new field of
+the job needs a default for one release.
 
 The spawner forks one guardian for each program, which is ten times cheaper than a new interpreter.
 On Linux the guardian adopts orphans (`PR_SET_CHILD_SUBREAPER`), so it finds every process that the
@@ -129,7 +129,7 @@ class Guardian:
                 self._lingers = True
                 send(self._channel, "ended", self._status, False)
             else:
-                if self._job.get("stop_signal"):
+                if self._job["stop_signal"]:
                     send(self._channel, "orphans")
                 self._stop()
         if self._lingers:  # stay only to reap the orphans
@@ -167,7 +167,7 @@ class Guardian:
         for kind, *values in messages:
             if kind == "signal" and self._status is None:
                 number = values[0]
-                if number == self._job.get("stop_signal") and self._pid not in self._signalled:
+                if number == self._job["stop_signal"] and self._pid not in self._signalled:
                     self._signalled.add(self._pid)
                     number = _heeded(self._pid, number)
                 with suppress(OSError):
@@ -195,7 +195,7 @@ class Guardian:
             self._signal_all(signal.SIGTERM, signal.SIGCONT)
 
     def _stops_in_turn(self) -> bool:
-        return bool(_prctl and self._job.get("stop_signal"))
+        return bool(_prctl and self._job["stop_signal"])
 
     def _signal_new_children(self) -> None:
         """Send the stop signal once to each of our children: the program, and adopted orphans."""
@@ -291,7 +291,7 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
             os.dup2(descriptor, number)
         with suppress(OSError):  # the user may have no access to the working directory
             os.chdir(job["directory"])
-        if job.get("mask", -1) >= 0:  # a running command of an older version sends none
+        if job["mask"] >= 0:
             os.umask(job["mask"])
         # Restore the default handlers. Python ignores SIGPIPE and SIGXFSZ, and `exec` keeps that.
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM):
@@ -300,10 +300,10 @@ def _exec(job: dict[str, Any], streams: list[int], errors: int) -> NoReturn:
         if files := job["open_files"]:
             hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
             resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
-        if job.get("takes_sockets"):
+        if job["takes_sockets"]:
             job["environment"]["LISTEN_PID"] = str(os.getpid())
             job["environment"].pop("LISTEN_PIDFDID", None)  # it names the command too
-        os.execvpe(job.get("executable") or job["words"][0], job["words"], job["environment"])
+        os.execvpe(job["executable"] or job["words"][0], job["words"], job["environment"])
     except (OSError, ValueError) as error:
         os.write(errors, b"%d" % (getattr(error, "errno", None) or errno.EINVAL))
     finally:

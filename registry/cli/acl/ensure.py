@@ -170,10 +170,7 @@ def _used_by_agents(client: Client, tokens: Mapping[str, Fields]) -> Mapping[str
     """Return the tokens that a live agent uses, or all of them if the leader cannot tell."""
     if not tokens:
         return tokens
-    try:
-        answer = client.get("/v1/internal/acl/agent-tokens", timeout=_ANSWER_S)
-    except ApiError:  # as from the servers of an older version
-        return tokens
+    answer = client.get("/v1/internal/acl/agent-tokens", timeout=_ANSWER_S)
     used = decode(answer.json(), TokensInUse)
     if not used.complete:
         return tokens

@@ -54,7 +54,7 @@ class Registration:
     port: int = 0
     health_url: str = ""
     interval_ns: int
-    #: The address that clients get if `address` is empty. An agent of 0.11 does not tell it.
+    #: The address that clients get if `address` is empty. The first registration tells it.
     node_address: str = "localhost"
     notes: str = field(default_factory=lambda: NOTES_PREFIX + uuid.uuid4().hex)
 

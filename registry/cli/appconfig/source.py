@@ -5,7 +5,6 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from registry.api_objects.variables import EXPANDED_HEADER
 from registry.client import ApiError, Client, Response, key_path
 from registry.errors import RegistryError
 
@@ -107,8 +106,6 @@ class Source:
         if response.status == 422:
             raise Unusable(response.text)
         if response.status == 200:
-            if self._parts[at].get("expand") and EXPANDED_HEADER.lower() not in response.headers:
-                raise Unusable("the agent is too old for -expand; upgrade it to 0.12 or later")
             self._known[at] = response.headers.get("etag", ""), response.body
         warning = response.headers.get("x-registry-warning", "")
         if warning and warning not in self._warnings:

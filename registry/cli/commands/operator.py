@@ -263,9 +263,7 @@ def finish_upgrade(call: Invocation) -> int:
     """
     with fails_as("Error finishing the upgrade"):
         query = {"force": "true" if call["force"] else None}
-        answer = call.client.request("PUT", FINISH_PATH, query, accept=(200, 404, 412))
-        if answer.status == 404:
-            raise CommandError("Error finishing the upgrade: this agent still runs an old version")
+        answer = call.client.request("PUT", FINISH_PATH, query, accept=(200, 412))
         done = decode(answer.json(), FinishObject)
     if not done["Finished"]:
         print("The upgrade stays open:", *done["Objections"], sep="\n  ")

@@ -8,7 +8,7 @@ from registry.agent.self_checks.trial_start import Trial, ask_for_trial
 from registry.api_objects.operator import VerdictObject
 from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.calls.syncs import StartObstaclesCall
-from registry.errors import NoPath, ServerTooOld, Unavailable
+from registry.errors import NoPath, Unavailable
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
 from registry.http.requests.params import DATACENTER
@@ -83,10 +83,7 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
 
 async def _reported_obstacles(caller: Caller, client: Member) -> Trial:
     """Return what a client agent has reported against its next start. It cannot be tried."""
-    try:
-        records = await caller.ask(StartObstaclesCall(node=client.name))
-    except ServerTooOld:
-        return Trial()
+    records = await caller.ask(StartObstaclesCall(node=client.name))
     if not records:
         return Trial()
     places = ", ".join(dict.fromkeys(each.id for each in records if each.id)) or "its files"

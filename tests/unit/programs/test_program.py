@@ -106,12 +106,16 @@ def test_a_null_byte_is_an_error_of_the_start() -> None:
         Program(["echo", "\0"]).wait()
 
 
-def test_the_guardian_runs_a_job_of_version_0_11() -> None:
+def test_the_guardian_runs_a_job_of_version_0_14() -> None:
     """An agent or a waiting `registry lock` can be older than the files that are installed."""
     job = {
         "words": ["/bin/sh", "-c", "exit 3"],
+        "executable": "",
+        "stop_signal": 0,
+        "takes_sockets": False,
         "environment": {},
         "directory": "/",
+        "mask": -1,
         "inherited": [],
         "shares_terminal": False,
         "open_files": 0,
