@@ -255,7 +255,7 @@ class Reloader:
             new = await self._transformed(given, service_id)
             services = tuple(new if fold(it.id or it.name) == key else it for it in loaded.services)
             try:
-                await local.apply_definitions(
+                await local.files.apply(
                     services, loaded.checks, loaded.files.placeholder_checks, only=service_id
                 )
             except ConfigError as error:
@@ -432,7 +432,7 @@ class Reloader:
         watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
         # The steps that can fail come first.
         watches = await self._watches.prepare(new.watches) if all_parts or watches_differ else None
-        await facade.local.apply_definitions(new.services, new.checks, new.files.placeholder_checks)
+        await facade.local.files.apply(new.services, new.checks, new.files.placeholder_checks)
         self._sync.files_edited()
         if all_parts or new.config != old.config:
             config = facade.config = reloaded_config(facade.config, new.config)

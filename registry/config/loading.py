@@ -64,7 +64,8 @@ from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError
 from registry.hooks import CheckType
 from registry.plugins import Plugins
-from registry.plugins.collection import FORMATS_HOOK, HOOK_NAMES
+from registry.plugins.collection import FORMATS_HOOK
+from registry.plugins.hook_finding import HOOK_NAMES
 from registry.plugins.settings import PluginSelection
 from registry.values.catalog import fold
 from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition

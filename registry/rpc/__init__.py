@@ -6,7 +6,8 @@ no answer (`Notice`). Both can check that the other side still responds (`Ping`)
 bytes that this package does not interpret. Errors of `registry.errors` cross the wire with type,
 text and fields (`faults`).
 
-Start at `stream`, the protocol without a socket. `connection` and `server` run it on sockets.
+Start at `stream`, the protocol without a socket. `connection` and `session` run it on sockets.
+`server` listens, and `acceptor` has what its sessions share.
 `pool` keeps one connection per peer. `security` has the settings that `encryption` enforces.
 `foreign` hands connections in other protocols, such as Consul's, to plugins.
 """

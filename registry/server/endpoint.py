@@ -31,7 +31,9 @@ from registry.calls.state import (
     WriteCall,
 )
 from registry.errors import Corrupt, NotFound, Overloaded, RemoteProtocolError
-from registry.rpc.server import RemoteClient, RpcHandler, RpcServer
+from registry.rpc.acceptor import RpcHandler
+from registry.rpc.caller import RemoteClient
+from registry.rpc.server import RpcServer
 from registry.runtime.map_keys import KeyCounter
 from registry.runtime.pacing.step_queue import take_turn
 from registry.runtime.tasks import shielded

@@ -29,7 +29,7 @@ from registry.server.consensus import Consensus
 from registry.server.writing.proposals import Proposer
 from registry.server.writing.steps import Proceed, Write
 from registry.state.base import Command, Refused
-from registry.state.kv import RELEASED_MAX, held_keys
+from registry.state.locks import RELEASED_MAX, held_keys
 from registry.state.machine import StateMachine
 from registry.state.sessions import (
     SessionCreate,

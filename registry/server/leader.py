@@ -34,13 +34,10 @@ from registry.server.writing.levels import FeatureLevels
 from registry.state.base import Refused, WriteCommand
 from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.freeze import FREEZE_TOPIC
-from registry.state.kv import (
-    RELEASES_TOPIC,
-    KvPurge,
-    KvRelease,
-    is_release_due,
-    next_purge_ms,
-)
+from registry.state.kv import KvPurge
+from registry.state.kv_expiry import next_purge_ms
+from registry.state.lock_commands import KvRelease
+from registry.state.locks import RELEASES_TOPIC, is_release_due
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
 from registry.values.reporting.recorder import Recorder, timed

@@ -9,7 +9,8 @@ import time
 
 from registry.server.expiry import SessionTimers
 from registry.state.base import WriteCommand
-from registry.state.kv import KvEndDelay, running_delays, started_delays
+from registry.state.lock_commands import KvEndDelay
+from registry.state.locks import running_delays, started_delays
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL, Topic
 

@@ -11,20 +11,10 @@ minutes:
     kv            key                 -> KvEntry
     kv-tombstones key or tree prefix  -> Tombstone   read by listings of this key or a prefix of it
     kv-trees      tree prefix         -> Tombstone   read by listings below this prefix
-    kv-delays     key                 -> u64         below level 4: no lock before this date (ms)
-    kv-timers     session             -> u64         the length (ms) of a lock delay that still runs
-    kv-delayed    key                 -> session     no lock while that session is in `kv-timers`
-    kv-expiry     u64 ms, kind, key   -> nothing     tombstones and delays by the time they expire
-    kv-locks      session, key        -> nothing     the keys that a session holds
-    kv-releases   session             -> LockRelease ended sessions whose keys are being released
 
 Deleting a tree leaves one tombstone at its prefix, as in Consul, not one per key. In Consul a
 listing of a longer prefix does not see that tombstone. Its index can then fall, and a blocked
 client waits until its timeout. `kv-trees` prevents this.
-
-From feature level 4, a lock delay has no date. The leader times it (`registry.server.lock_delays`),
-and `KvEndDelay` ends it for all keys of the session at once. Their rows in `kv-delayed` then mean
-nothing, and are removed with the tombstones.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,6 +25,7 @@ import msgspec
 
 from registry.characters import fold
 from registry.enums import Verb
+from registry.state import locks
 from registry.state.acl.declarations import (
     needs,
     servers_only,
@@ -49,34 +40,30 @@ from registry.state.base import (
     max_index,
 )
 from registry.state.indexes import last_indexes
-from registry.state.level import LEVEL_TOPIC, state_level
+from registry.state.kv_expiry import (
+    DELAY_DUE,
+    DELAYED_DUE,
+    EXPIRY,
+    TOMBSTONE_DUE,
+    TOMBSTONE_TTL_MS,
+    TREE_DUE,
+    purge_later,
+)
+from registry.state.level import state_level
 from registry.state.tables import (
     PlainRows,
-    any_row,
     prefixes_of,
     rows_under,
-    u64_row,
     validate_index,
 )
 from registry.state.topics import Topic, kv_topic, kv_tree_topic, table_topic
-from registry.storage.keys import SEPARATOR, STATE, decode_u64, encode_parts, encode_u64
+from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.fields.bounds import Unsigned
-
-#: How long a deleted key's tombstone is kept. Meanwhile it counts for the index of listings.
-TOMBSTONE_TTL_MS: Final = 15 * 60 * 1000
 
 #: The feature level from which a check-and-set accepts the raised index of a read (`is_current`).
 _FLOOR_CAS_LEVEL: Final = 3
 
-#: The feature level from which the leader times lock delays.
-TIMED_DELAYS_LEVEL: Final = 4
-
-#: Used in place of a session's id, for all delays that got a date below `TIMED_DELAYS_LEVEL`.
-DATED_DELAYS: Final = ""
-
-#: The longest lock delay. A longer delay is accepted, but cut to this when the session ends.
-LOCK_DELAY_MAX_MS: Final = 60 * 1000
 
 #: The most rows that one `KvPurge` removes, so that other commands do not wait long.
 PURGE_MAX: Final = 1024
@@ -86,11 +73,6 @@ PURGE_MAX: Final = 1024
 #: ways lead to the same state. The limit applies to all trees of one transaction together.
 TREE_KEYS_MAX: Final = 512
 
-#: When sessions end, one command releases at most this many of their locks. That takes 5 ms.
-RELEASED_MAX: Final = 128
-
-#: When `_locks_under` has read this many irrelevant locks of one session, it seeks past the rest.
-_SKIP_AFTER: Final = 16
 
 _INDEX = "kvs"
 #: The name under which the highest index of any expired tombstone is stored.
@@ -99,30 +81,10 @@ _PURGED_INDEX = "kvs-reaped"
 ENTRIES = STATE + encode_parts("kv")
 _TOMBSTONES = STATE + encode_parts("kv-tombstones")
 _TREES = STATE + encode_parts("kv-trees")
-_DELAYS = STATE + encode_parts("kv-delays")
-_TIMERS = STATE + encode_parts("kv-timers")
-_DELAYED = STATE + encode_parts("kv-delayed")
-_EXPIRY = STATE + encode_parts("kv-expiry")
-_LOCKS = STATE + encode_parts("kv-locks")
-_LOCKS_STOP = prefix_stop(_LOCKS) or b""
-_RELEASES = STATE + encode_parts("kv-releases")
 
-#: Touched when any key is locked or released.
-LOCKS_TOPIC: Final = table_topic("kv-locks")
-
-#: Touched when a session ends with too many locks to release at once. `KvRelease` does the rest.
-RELEASES_TOPIC: Final = table_topic("kv-releases")
 
 #: Touched when tombstones are removed, which can lower the index of any listing.
 PURGED_TOPIC: Final = table_topic("kv-tombstones")
-
-#: Touched when a lock delay starts, together with `(*_DELAYS_TOPIC, session)`.
-_DELAYS_TOPIC: Final[Topic] = ("lock-delay",)
-
-_TOMBSTONE_DUE = b"t"
-_TREE_DUE = b"p"
-_DELAY_DUE = b"d"
-_DELAYED_DUE = b"k"
 
 
 class KvEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -143,19 +105,11 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True):
     due_ms: int
 
 
-class LockRelease(msgspec.Struct, frozen=True, array_like=True):
-    """How to release the keys of a session that has ended."""
-
-    deletes: bool  # delete the keys; otherwise they stay without a holder
-    delayed_until_ms: int  # end of the lock delay; 0 = no delay, or one that the leader times
-
-
 KvPair = tuple[bytes, KvEntry]
 
 _encode = msgspec.msgpack.Encoder().encode
 decode_entry = msgspec.msgpack.Decoder(KvEntry).decode
 _decode_tombstone = msgspec.msgpack.Decoder(Tombstone).decode
-_decode_release = msgspec.msgpack.Decoder(LockRelease).decode
 
 
 def _read_tombstone(key: bytes, value: bytes) -> int:
@@ -168,42 +122,8 @@ def _read_entry(key: bytes, value: bytes) -> int:
     return entry.modify_index
 
 
-def _read_due(key: bytes, value: bytes) -> int:
-    if key[8:9] not in (_TOMBSTONE_DUE, _TREE_DUE, _DELAY_DUE, _DELAYED_DUE):
-        raise ValueError("neither a tombstone nor a lock delay")
-    return 0
-
-
-def _read_release(key: bytes, value: bytes) -> int:
-    key.decode()
-    _decode_release(value)
-    return 0
-
-
-def _read_timer(key: bytes, value: bytes) -> int:
-    u64_row(key, value)
-    if not key.decode() or decode_u64(value) > LOCK_DELAY_MAX_MS:
-        raise ValueError("not a session's lock delay")
-    return 0
-
-
-def _read_delayed(key: bytes, value: bytes) -> int:
-    value.decode()
-    return 0
-
-
 PLAIN_ROWS: Final = PlainRows(
-    {
-        ENTRIES: _read_entry,
-        _TOMBSTONES: _read_tombstone,
-        _TREES: _read_tombstone,
-        _DELAYS: u64_row,
-        _TIMERS: _read_timer,
-        _DELAYED: _read_delayed,
-        _EXPIRY: _read_due,
-        _LOCKS: any_row,
-        _RELEASES: _read_release,
-    }
+    {ENTRIES: _read_entry, _TOMBSTONES: _read_tombstone, _TREES: _read_tombstone}
 )
 
 
@@ -329,7 +249,7 @@ def put_entry(
     tx.put(ENTRIES + key, _encode(entry))
     tx.key_changes.append((key, existing, entry))
     if (holder := existing.session if existing is not None else "") != session:
-        _move_lock(tx, key, holder, session)
+        locks.move_lock(tx, key, holder, session)
     tx.mark_changed(_INDEX, kv_topic(key))
     return entry
 
@@ -337,7 +257,7 @@ def put_entry(
 def add_entry(tx: Transaction, key: bytes, entry: KvEntry) -> None:
     """Store the entry of a new key, keeping the entry's own indexes."""
     tx.put(ENTRIES + key, _encode(entry))
-    _move_lock(tx, key, "", entry.session)
+    locks.move_lock(tx, key, "", entry.session)
     tx.mark_changed(_INDEX, kv_topic(key))
 
 
@@ -351,7 +271,7 @@ def delete_key(tx: Transaction, key: bytes) -> None:
 def _delete_entry(tx: Transaction, key: bytes, existing: KvEntry) -> None:
     _remove(tx, key, existing)
     tx.key_changes.append((key, existing, None))
-    _put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, key)
+    _put_tombstone(tx, _TOMBSTONES, TOMBSTONE_DUE, key)
 
 
 def delete_key_cas(tx: Transaction, key: bytes, index: int) -> bool:
@@ -380,100 +300,30 @@ def delete_tree(tx: Transaction, prefix: bytes) -> None:
             if (entry := entry_to_change(tx, key)) is not None:
                 _remove(tx, key, entry)
     if prefix:  # no tombstone for the root: a full listing uses the table's index anyway
-        _put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, prefix)
-    _put_tombstone(tx, _TREES, _TREE_DUE, prefix)
+        _put_tombstone(tx, _TOMBSTONES, TOMBSTONE_DUE, prefix)
+    _put_tombstone(tx, _TREES, TREE_DUE, prefix)
 
 
 def _remove_range(tx: Transaction, prefix: bytes) -> None:
     start = ENTRIES + prefix
     tx.delete_range(start, prefix_stop(start) or b"")
-    for session, key in list(_locks_under(tx, prefix)):
-        tx.delete(_LOCKS + session + SEPARATOR + key)
-        _touch_locks(tx, session.decode())
-        if (release := _pending_release(tx, session)) is not None:
-            _delay_key(tx, key, session, release)
+    locks.drop_tree(tx, prefix)
     tx.mark_changed(_INDEX, kv_tree_topic(prefix))
-
-
-def _locks_under(reader: Reader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Session and key of each lock on a key that starts with `prefix`.
-
-    The rows are ordered by session. Most sessions hold few locks, which are read one by one. If a
-    session holds many locks, the scan jumps over those outside the prefix.
-    """
-    start: bytes | None = _LOCKS
-    while start is not None:
-        rows = reader.scan(start, _LOCKS_STOP)
-        start = None
-        last = b""
-        others = 0
-        for row, _ in rows:
-            end = row.index(SEPARATOR, len(_LOCKS))
-            session = row[len(_LOCKS) : end]
-            key = row[end + len(SEPARATOR) :]
-            if key.startswith(prefix):
-                yield session, key
-                continue
-            others = others + 1 if session == last else 0
-            last = session
-            if others >= _SKIP_AFTER:
-                table = row[: end + len(SEPARATOR)]
-                start = table + prefix if key < prefix else prefix_stop(table)
-                break
 
 
 def _remove(tx: Transaction, key: bytes, existing: KvEntry) -> None:
     tx.delete(ENTRIES + key)
-    _move_lock(tx, key, existing.session, "")
+    locks.move_lock(tx, key, existing.session, "")
     tx.mark_changed(_INDEX, kv_topic(key))
 
 
 def _put_tombstone(tx: Transaction, table: bytes, kind: bytes, key: bytes) -> None:
     due_ms = tx.now_ms + TOMBSTONE_TTL_MS
     tx.put(table + key, _encode(Tombstone(tx.index, due_ms)))
-    tx.put(_EXPIRY + encode_u64(due_ms) + kind + key, b"")
+    purge_later(tx, due_ms, kind, key)
 
 
-def _move_lock(tx: Transaction, key: bytes, old: str, new: str) -> None:
-    if old == new:
-        return
-    if old:
-        tx.delete(_lock_row(old, key))
-        _touch_locks(tx, old)
-    if new:
-        tx.put(_lock_row(new, key), b"")
-        _touch_locks(tx, new)
-
-
-def _touch_locks(tx: Transaction, session: str) -> None:
-    tx.touch(session_locks_topic(session), LOCKS_TOPIC)
-
-
-# The rows of locks. `locks` and `sessions` have the commands.
-
-
-def _lock_row(session: str, key: bytes) -> bytes:
-    # Clients may write the same session id in upper case.
-    return _LOCKS + encode_parts(fold(session)) + key
-
-
-def session_locks_topic(session: str) -> Topic:
-    """Touched when the session acquires or releases a lock."""
-    return ("session-locks", fold(session))
-
-
-def all_locks(reader: Reader) -> Iterator[tuple[str, bytes]]:
-    """Session and key of each lock, ordered by session."""
-    return ((session.decode(), key) for session, key in _locks_under(reader, b""))
-
-
-def scan_held_keys(reader: Reader, session: str, limit: int | None = None) -> Iterator[bytes]:
-    """The keys that the session has locked, in key order; at most `limit`."""
-    return (key for key, _ in rows_under(reader, _lock_row(session, b""), limit=limit))
-
-
-def held_keys(reader: Reader, session: str, limit: int | None = None) -> list[bytes]:
-    return list(scan_held_keys(reader, session, limit))
+# Entries whose session has ended
 
 
 def release_keys(tx: Transaction, session: str, *, deletes: bool, delay_ms: int) -> None:
@@ -483,58 +333,27 @@ def release_keys(tx: Transaction, session: str, *, deletes: bool, delay_ms: int)
     session, and `entry_to_change` releases an entry before a command changes it. So no command sees
     a lock of an ended session, and no lock delay is lost.
     """
-    room = RELEASED_MAX - tx.released
-    keys = held_keys(tx, session, room + 1)
+    room = locks.RELEASED_MAX - tx.released
+    keys = locks.held_keys(tx, session, room + 1)
     holder = fold(session).encode()
-    until_ms = _start_delay(tx, holder, delay_ms) if keys and delay_ms > 0 else 0
-    release = LockRelease(deletes, until_ms)
+    until_ms = locks.start_delay(tx, holder, delay_ms) if keys and delay_ms > 0 else 0
+    release = locks.LockRelease(deletes, until_ms)
     if len(keys) > room:
-        tx.put(_RELEASES + holder, _encode(release))
-        tx.decoded.pop(_RELEASES, None)  # see `has_ended_locks`
-        tx.touch(RELEASES_TOPIC)
+        locks.defer_release(tx, holder, release)
         return
     tx.released += len(keys)
     for key in keys:
-        _release(tx, key, get_entry(tx, key), holder, release)
+        release_entry(tx, key, get_entry(tx, key), holder, release)
 
 
-def _start_delay(tx: Transaction, session: bytes, delay_ms: int) -> int:
-    """Start a session's lock delay. Returns the date of its end, or 0 if the leader times it."""
-    delay_ms = min(delay_ms, LOCK_DELAY_MAX_MS)
-    if state_level(tx) < TIMED_DELAYS_LEVEL:
-        return tx.now_ms + delay_ms
-    tx.put(_TIMERS + session, encode_u64(delay_ms))
-    tx.touch(_DELAYS_TOPIC, (*_DELAYS_TOPIC, session.decode()))
-    return 0
-
-
-def _release(
-    tx: Transaction, key: bytes, entry: KvEntry | None, session: bytes, release: LockRelease
+def release_entry(
+    tx: Transaction, key: bytes, entry: KvEntry | None, session: bytes, release: locks.LockRelease
 ) -> None:
     if entry is not None and release.deletes:
         _delete_entry(tx, key, entry)
     elif entry is not None:
         put_entry(tx, key, entry, entry.value, entry.flags, entry.lock_index, session="")
-    _delay_key(tx, key, session, release)
-
-
-def _delay_key(tx: Transaction, key: bytes, session: bytes, release: LockRelease) -> None:
-    """Let a released key share the rest of its session's lock delay."""
-    if release.delayed_until_ms > tx.now_ms:
-        delay_lock(tx, key, release.delayed_until_ms)
-    elif tx.get(_TIMERS + session) is not None:
-        tx.put(_DELAYED + key, session)
-        _purge_delayed_later(tx, key)
-
-
-def _purge_delayed_later(tx: Transaction, key: bytes) -> None:
-    tx.put(_EXPIRY + encode_u64(tx.now_ms + TOMBSTONE_TTL_MS) + _DELAYED_DUE + key, b"")
-
-
-def _pending_release(reader: Reader, session: bytes) -> LockRelease | None:
-    """Return how to release an ended session's remaining locks, or None if it has none left."""
-    raw = reader.get(_RELEASES + session)
-    return None if raw is None else _decode_release(raw)
+    locks.delay_key(tx, key, session, release)
 
 
 def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
@@ -548,74 +367,11 @@ def entry_to_change(tx: Transaction, key: bytes) -> KvEntry | None:
     if not entry.session:
         return entry
     session = fold(entry.session).encode()
-    release = _pending_release(tx, session)
+    release = locks.pending_release(tx, session)
     if release is None:
         return entry
-    _release(tx, key, entry, session, release)
+    release_entry(tx, key, entry, session, release)
     return get_entry(tx, key)
-
-
-def is_release_due(reader: Reader) -> bool:
-    """Whether any ended session still has locks, which `KvRelease` must release."""
-    return any(rows_under(reader, _RELEASES, limit=1))
-
-
-def has_ended_locks(tx: Transaction) -> bool:
-    """Like `is_release_due`, for commands. To save them the scan, the answer False is cached."""
-    if tx.decoded.get(_RELEASES) is not False:
-        tx.decoded[_RELEASES] = is_release_due(tx)
-    return bool(tx.decoded[_RELEASES])
-
-
-def delay_lock(tx: Transaction, key: bytes, until_ms: int) -> None:
-    """Prevent all sessions from locking the key before `until_ms`."""
-    tx.put(_DELAYS + key, encode_u64(until_ms))
-    tx.put(_EXPIRY + encode_u64(until_ms) + _DELAY_DUE + key, b"")
-    tx.touch(_DELAYS_TOPIC, (*_DELAYS_TOPIC, DATED_DELAYS))
-
-
-def delayed_keys(reader: Reader, now_ms: int) -> Iterator[bytes]:
-    """Yield the keys that cannot be locked, because of a lock delay."""
-    yield from (key for key, raw in rows_under(reader, _DELAYS) if decode_u64(raw) > now_ms)
-    yield from (key for key, _ in rows_under(reader, _DELAYED) if _has_timed_delay(reader, key))
-
-
-def is_lock_delayed(reader: Reader, key: bytes, now_ms: int) -> bool:
-    return _has_dated_delay(reader, key, now_ms) or _has_timed_delay(reader, key)
-
-
-def _has_dated_delay(reader: Reader, key: bytes, now_ms: int) -> bool:
-    raw = reader.get(_DELAYS + key)
-    return raw is not None and decode_u64(raw) > now_ms
-
-
-def _has_timed_delay(reader: Reader, key: bytes) -> bool:
-    session = reader.get(_DELAYED + key)
-    return session is not None and reader.get(_TIMERS + session) is not None
-
-
-def running_delays(reader: Reader) -> dict[str, int]:
-    """The length in ms of each lock delay that the leader must end, by session."""
-    timed = {row.decode(): decode_u64(raw) for row, raw in rows_under(reader, _TIMERS)}
-    return timed | _dated_delays(reader)
-
-
-def started_delays(reader: Reader, topics: frozenset[Topic]) -> dict[str, int]:
-    """Like `running_delays`, but only those that the batch with these topics has started."""
-    if _DELAYS_TOPIC not in topics and LEVEL_TOPIC not in topics:
-        return {}
-    sessions = sorted(str(topic[1]) for topic in topics if topic[:-1] == _DELAYS_TOPIC)
-    rows = ((session, reader.get(_TIMERS + session.encode())) for session in sessions)
-    timed = {session: decode_u64(raw) for session, raw in rows if raw is not None}
-    has_dated = LEVEL_TOPIC in topics or DATED_DELAYS in sessions
-    return timed | _dated_delays(reader) if has_dated else timed
-
-
-def _dated_delays(reader: Reader) -> dict[str, int]:
-    """A date may come from a wrong clock, so the leader ends all dated delays after the longest
-    possible delay. It waits for the level from which sessions get no more dates."""
-    is_due = state_level(reader) >= TIMED_DELAYS_LEVEL and any(rows_under(reader, _DELAYS, limit=1))
-    return {DATED_DELAYS: LOCK_DELAY_MAX_MS} if is_due else {}
 
 
 # Commands
@@ -745,47 +501,6 @@ class KvDeleteTree(KeyCommand[bool], tag="kv-delete-tree", frozen=True, kw_only=
         return True
 
 
-class KvRelease(Command[int], tag="kv-release", frozen=True, kw_only=True):
-    """Release keys of sessions that ended with many locks.
-
-    Returns their number, at most `RELEASED_MAX`. The leader proposes it again while
-    `is_release_due` returns True.
-    """
-
-    authorize = servers_only
-
-    @override
-    def apply(self, tx: Transaction) -> int:
-        room = RELEASED_MAX
-        for row, raw in list(rows_under(tx, _RELEASES, limit=RELEASED_MAX)):
-            session = row.decode("utf-8", "surrogateescape")
-            keys = held_keys(tx, session, room)
-            for key in keys:
-                _release(tx, key, get_entry(tx, key), row, _decode_release(raw))
-                tx.delete(_lock_row(session, key))  # a restored lock may lack its key
-            room -= len(keys)
-            if not room:
-                break
-            tx.delete(_RELEASES + row)
-        return RELEASED_MAX - room
-
-
-class KvEndDelay(Command[None], tag="kv-end-delay", frozen=True, kw_only=True):
-    """End the lock delay of an ended session, or with `DATED_DELAYS` all delays with a date."""
-
-    session: str
-
-    level = TIMED_DELAYS_LEVEL
-    authorize = servers_only
-
-    @override
-    def apply(self, tx: Transaction) -> None:
-        if self.session == DATED_DELAYS:
-            tx.delete_range(_DELAYS, prefix_stop(_DELAYS) or b"")
-        else:
-            tx.delete(_TIMERS + self.session.encode())
-
-
 class KvPurge(Command[int], tag="kv-reap", frozen=True, kw_only=True):
     """Remove expired tombstones and lock delays. Returns their number, at most `PURGE_MAX`.
 
@@ -798,11 +513,11 @@ class KvPurge(Command[int], tag="kv-reap", frozen=True, kw_only=True):
 
     @override
     def apply(self, tx: Transaction) -> int:
-        stop = _EXPIRY + encode_u64(self.now_ms + 1)
-        rows = [key for key, _ in tx.scan(_EXPIRY, stop, limit=PURGE_MAX)]
+        stop = EXPIRY + encode_u64(self.now_ms + 1)
+        rows = [key for key, _ in tx.scan(EXPIRY, stop, limit=PURGE_MAX)]
         for row in rows:
             tx.delete(row)
-            _purge(tx, row[len(_EXPIRY) + 8 :], self.now_ms)
+            _purge(tx, row[len(EXPIRY) + 8 :], self.now_ms)
         return len(rows)
 
 
@@ -810,29 +525,15 @@ def _purge(tx: Transaction, kind_and_key: bytes, now_ms: int) -> None:
     # Check the due time again: the key may have got a newer tombstone or lock delay since.
     kind = kind_and_key[:1]
     key = kind_and_key[1:]
-    if kind == _DELAY_DUE:
-        if not _has_dated_delay(tx, key, now_ms):
-            tx.delete(_DELAYS + key)
+    if kind in (DELAY_DUE, DELAYED_DUE):
+        locks.purge_delay(tx, kind, key, now_ms)
         return
-    if kind == _DELAYED_DUE:
-        if _has_timed_delay(tx, key):
-            _purge_delayed_later(tx, key)
-        else:
-            tx.delete(_DELAYED + key)
-        return
-    table = _TREES if kind == _TREE_DUE else _TOMBSTONES
+    table = _TREES if kind == TREE_DUE else _TOMBSTONES
     raw = tx.get(table + key)
     if raw is not None and (tombstone := _decode_tombstone(raw)).due_ms <= now_ms:
         tx.delete(table + key)
         tx.raise_index(_PURGED_INDEX, tombstone.index)
         tx.touch(PURGED_TOPIC)
-
-
-def next_purge_ms(reader: Reader) -> int | None:
-    """When the next tombstone or lock delay expires, in ms since 1970, or None."""
-    for row, _ in rows_under(reader, _EXPIRY, limit=1):
-        return decode_u64(row[:8])
-    return None
 
 
 # Queries

@@ -28,7 +28,7 @@ from registry.state.catalog.records import (
     removal_topic,
     service_topic,
 )
-from registry.state.kv import session_locks_topic
+from registry.state.locks import session_locks_topic
 from registry.state.sessions import node_sessions_topic
 from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topic
 

@@ -23,7 +23,7 @@ from registry.state.catalog.records import (
     instances_of,
     removal_topic,
 )
-from registry.state.kv import LOCKS_TOPIC
+from registry.state.locks import LOCKS_TOPIC
 from registry.state.memory_query import MemoryQuery, StateMemory
 from registry.state.recent import KEY_ROWS_MAX, LEADERSHIP, TOPIC_KINDS, Followed, RecentKind
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic

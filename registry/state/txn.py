@@ -18,7 +18,7 @@ from registry.acl.denials import explained
 from registry.acl.permissions import Permissions
 from registry.enums import Access, Verb
 from registry.errors import OperationsDenied, PermissionDenied, Rejected
-from registry.state import kv, locks
+from registry.state import kv, lock_commands, locks
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog import commands as catalog
 from registry.state.catalog.permissions import (
@@ -263,7 +263,7 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
     @override
     def apply(self, tx: Transaction) -> TxnOutcome:
         # First release any locks that ended sessions still have on these keys.
-        if kv.has_ended_locks(tx):
+        if locks.has_ended_locks(tx):
             for operation in self.operations:
                 if isinstance(operation, KvOperation):
                     kv.entry_to_change(tx, operation.key)
@@ -280,7 +280,7 @@ class Txn(KeyCommand[TxnOutcome], tag="txn", frozen=True, kw_only=True):
         return outcome
 
 
-_ValueWrite = kv.KvSet | kv.KvCas | locks.KvLock | locks.KvUnlock | KvOperation
+_ValueWrite = kv.KvSet | kv.KvCas | lock_commands.KvLock | lock_commands.KvUnlock | KvOperation
 
 
 def value_writes(given: Command | TxnOperation) -> Sequence[_ValueWrite]:
@@ -490,7 +490,7 @@ def _prepare(operation: _CatalogOperation) -> TxnOperation | Refused:
 def _prepare_kv(tx: Transaction, operation: KvOperation) -> TxnOperation | Refused:
     if not operation.key and operation.verb != "delete-tree":
         return Refused("Must provide key")
-    if operation.verb == "lock" and kv.is_lock_delayed(tx, operation.key, tx.now_ms):
+    if operation.verb == "lock" and locks.is_lock_delayed(tx, operation.key, tx.now_ms):
         return Refused(f"failed to lock key {quote(operation.key)} due to lock delay")
     return operation
 
@@ -510,10 +510,10 @@ def _write_key(tx: Transaction, op: KvOperation) -> _Outcome:
             return _without_value(op.key, written or _failed("set", op, "index is stale"))
         case "lock":
             existing = kv.entry_to_change(tx, op.key)
-            entry = locks.lock_key(tx, op.key, existing, op.value, op.flags, op.session)
+            entry = lock_commands.lock_key(tx, op.key, existing, op.value, op.flags, op.session)
             return _without_value(op.key, entry or _failed("lock", op, "lock is already held"))
         case "unlock":
-            entry = locks.unlock_key(tx, op.key, op.value, op.flags, op.session)
+            entry = lock_commands.unlock_key(tx, op.key, op.value, op.flags, op.session)
             reason = "lock isn't held, or is held by another session"
             return _without_value(op.key, entry or _failed("unlock", op, reason))
         case "delete":

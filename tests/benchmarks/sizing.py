@@ -26,7 +26,7 @@ from registry.runtime.tasks import task_group
 from registry.state.catalog.commands import Deregister
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
-from registry.state.locks import KvLock, KvUnlock
+from registry.state.lock_commands import KvLock, KvUnlock
 from registry.state.sessions import SessionCreate, SessionRenew
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.text.durations import SECOND

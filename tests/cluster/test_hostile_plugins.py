@@ -34,7 +34,13 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
-from registry.plugins import collection, definition_sources, isolation, lifecycle
+from registry.plugins import (
+    configured,
+    definition_sources,
+    isolation,
+    lifecycle,
+    loaded,
+)
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.runs.campaign import assert_in_time
 from support.timing.waiting import until
@@ -206,12 +212,12 @@ def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         (isolation, ("DELIVERY_LIMIT_S", "TRANSFORM_LIMIT_S", "VALIDATE_LIMIT_S")),
         (isolation, ("HANDLER_LIMIT_S", "PANEL_LIMIT_S")),
         (lifecycle, ("START_LIMIT_S", "CHANGED_LIMIT_S", "STOP_LIMIT_S")),
-        (collection, ("CLOSE_LIMIT_S",)),
+        (loaded, ("CLOSE_LIMIT_S",)),
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.2)
     # Each plugin must get its contributions through this limit, even on a busy machine.
-    monkeypatch.setattr(collection, "COLLECT_LIMIT_S", 5.0)
+    monkeypatch.setattr(configured, "COLLECT_LIMIT_S", 5.0)
 
 
 #: Measures how late it wakes from short sleeps, to detect delays by the machine itself.
@@ -344,7 +350,7 @@ async def _call_every_hook(agent: InProcessAgent, plugins: dict[str, Any]) -> No
     await until(lambda: plugins["changes"].calls, "the new settings", seconds=45)
     (agent.config_dir / "x.hostile").write_text("{}")
     await until(lambda: plugins["sources"].calls, "the new file", seconds=45)
-    with mock.patch.object(collection, "COLLECT_LIMIT_S", 0.2):
+    with mock.patch.object(configured, "COLLECT_LIMIT_S", 0.2):
         await asyncio.to_thread(agent.plugins.cli_commands)
         await asyncio.to_thread(agent.plugins.storage_engines)
     await until(lambda: plugins["handlers"].calls, "the watch", seconds=45)

@@ -7,7 +7,7 @@ from registry.server.leader import Housekeeping
 from registry.server.lock_delays import LockDelays
 from registry.server.peers.forwarding import Forwarding
 from registry.server.reading.reads import Reads, is_fresh_enough
-from registry.state import kv, locks, sessions
+from registry.state import kv, lock_commands, sessions
 from registry.state.catalog.commands import set_check
 from registry.state.catalog.lookup import instance_topics
 from registry.state.catalog.queries import NodeServices
@@ -77,7 +77,7 @@ STATE_RULES = {
     ),
     "one-holder": Rule(
         "a session takes a lock from its holder",
-        [(locks.lock_key, "holder != session_id", "False")],
+        [(lock_commands.lock_key, "holder != session_id", "False")],
         Seed(1, f"--seconds 30 {_CALM}"),
     ),
     "wait-first-long": Rule(
@@ -87,7 +87,7 @@ STATE_RULES = {
     ),
     "tombstone": Rule(
         "deleting a key does not raise the index of a listing",
-        [(kv._delete_entry, "_put_tombstone(tx, _TOMBSTONES, _TOMBSTONE_DUE, key)", "pass")],
+        [(kv._delete_entry, "_put_tombstone(tx, _TOMBSTONES, TOMBSTONE_DUE, key)", "pass")],
         "state/test_kv.py::TestIndexOfAListing::test_rises_when_an_entry_is_deleted",
     ),
     "txn-undo": Rule(

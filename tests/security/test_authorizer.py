@@ -37,8 +37,9 @@ from registry.state.acl.declarations import any_token
 from registry.state.acl.rechecked import Rechecked
 from registry.state.base import Command, Query, ReadOptions, WriteOrigin
 from registry.state.catalog.commands import Deregister, Register
-from registry.state.kv import KvEndDelay, KvGet, KvPurge, KvRelease, KvSet
+from registry.state.kv import KvGet, KvPurge, KvSet
 from registry.state.level import RaiseLevel
+from registry.state.lock_commands import KvEndDelay, KvRelease
 from registry.values.catalog import Service
 from registry.values.encryption.gossip_keys import KeyOperation
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent, rules

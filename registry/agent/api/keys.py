@@ -10,7 +10,7 @@ from registry.agent.api.arguments import name_bytes, value_bytes
 from registry.enums import Access
 from registry.errors import Rejected, TooLarge, TransactionFailed
 from registry.plugin_api import Entry, KeyOperation, Read
-from registry.state import kv, locks, txn
+from registry.state import kv, lock_commands, txn
 from registry.state.key_listings import KvKeys, KvList
 
 
@@ -72,13 +72,17 @@ class AgentKeys(msgspec.Struct, frozen=True):
     async def acquire(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
         self._require(key, "write")
         stored = self._value(key, value)
-        command = locks.KvLock(key=name_bytes(key), value=stored, flags=flags, session=session)
+        command = lock_commands.KvLock(
+            key=name_bytes(key), value=stored, flags=flags, session=session
+        )
         return await self._actor.write(command)
 
     async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> bool:
         self._require(key, "write")
         stored = self._value(key, value)
-        command = locks.KvUnlock(key=name_bytes(key), value=stored, flags=flags, session=session)
+        command = lock_commands.KvUnlock(
+            key=name_bytes(key), value=stored, flags=flags, session=session
+        )
         return await self._actor.write(command)
 
     async def transaction(self, operations: Sequence[KeyOperation]) -> Sequence[Entry]:

@@ -129,7 +129,7 @@ class AgentServices(msgspec.Struct, frozen=True):
 
         async def update() -> None:
             permissions.validate_check_change(check_id)
-            agent.local.update_ttl(check_id, status, str(output))
+            agent.local.runs.update_ttl(check_id, status, str(output))
             await agent.sync.flush(
                 agent.local.checks[agent.local.check_ids.of(check_id)].definition
             )

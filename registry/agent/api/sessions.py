@@ -9,7 +9,7 @@ from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import duration_ns, strings
 from registry.errors import Rejected
 from registry.plugin_api import Read
-from registry.state.kv import LOCK_DELAY_MAX_MS
+from registry.state.locks import LOCK_DELAY_MAX_MS
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,

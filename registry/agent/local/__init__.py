@@ -4,7 +4,13 @@ The rest of the agent uses `state.LocalState`, the owner of the services and che
 them (from files and over HTTP), runs the checks, stores their results, and restores everything
 after a restart.
 
-    state         the owner: changes services and checks
+    state         the owner: registers services and checks
+    file_definitions
+                  applies the definitions from files
+    record_index  finds the records, and wakes their readers
+    installing    adds and removes records
+    check_runs    runs the checks, and sets their states
+    unsynced      what is not yet written to the catalog
     change_queue  groups changes, so that they share a sync of the disk
     preparing     fills in what a definition omits, validates a check and creates its runner
     maintenance   the checks of maintenance mode

@@ -151,11 +151,13 @@ class AntiEntropy:
         self._steps = steps
         self._clock = local.clock
         self._rng = local.rng
-        self._wakeup = local.sync_wanted
+        self._wakeup = local.unsynced.sync_wanted
         self._syncing = GroupLock()
         self._is_stopped = False
         self._in_flight: set[asyncio.Timeout] = set()
-        self._synced_version = -1  # `local.version` at the start of the last successful sync
+        self._synced_version = (
+            -1
+        )  # `local.unsynced.version` at the start of the last successful sync
         self._node_in_sync = False
         self._full_began = -math.inf
         self._full_due = self._clock.monotonic()
@@ -237,7 +239,7 @@ class AntiEntropy:
 
         Such a service takes its tags from the catalog, and only a full sync reads them.
         """
-        unsynced = self._local.unsynced_services.values()
+        unsynced = self._local.unsynced.services.values()
         if any(each.definition.enable_tag_override for each in unsynced):
             self.trigger_full()
 
@@ -284,8 +286,10 @@ class AntiEntropy:
         self._set_outdated(self._is_outdated or self._has_bad_news())
 
     def _has_bad_news(self) -> bool:
-        checks = self._local.unsynced_checks.values()
-        return bool(self._local.removed_services) or any(it.status == CRITICAL for it in checks)
+        checks = self._local.unsynced.checks.values()
+        return bool(self._local.unsynced.removed_services) or any(
+            it.status == CRITICAL for it in checks
+        )
 
     async def _sync_due(self) -> None:
         now = self._clock.monotonic()
@@ -335,7 +339,7 @@ class AntiEntropy:
         self._flushing += 1
         try:
             async with asyncio.timeout(min(limits_s, default=without_ttl_s)):
-                await self.sync_changes(self._local.version)
+                await self.sync_changes(self._local.unsynced.version)
         except TimeoutError:
             self._trigger_full_soon()  # the outcome of a write may be unknown
         except RegistryError as error:
@@ -470,9 +474,9 @@ class AntiEntropy:
             if service_id == SERVERS_SERVICE_ID:
                 continue
             if service_id and service_id not in self._local.services:
-                self._local.removed_services.setdefault(service_id, "")
+                self._local.unsynced.removed_services.setdefault(service_id, "")
             if check_id not in self._local.checks:
-                self._local.removed_checks[check_id] = service_id
+                self._local.unsynced.removed_checks[check_id] = service_id
 
     async def _compare(self) -> None:
         options = ReadOptions(datacenter=self._node.datacenter)
@@ -498,30 +502,30 @@ class AntiEntropy:
             if there is not None and service.definition.enable_tag_override:
                 self._local.override_tags(service, there.tags or ())
             if there is None or _plain_service(catalog_service(service)) != _plain_service(there):
-                self._local.unsynced_services[service_id] = service
+                self._local.unsynced.services[service_id] = service
         for service_id in sorted(remote.keys() - self._local.services.keys()):
             if service_id != SERVERS_SERVICE_ID:
-                self._local.removed_services.setdefault(service_id, "")
+                self._local.unsynced.removed_services.setdefault(service_id, "")
 
     def _compare_checks(self, remote: Mapping[str, Check]) -> None:
         for check_id, check in self._local.checks.items():
             there = remote.get(check_id)
             if there is None or not _same_check(check, there):
-                self._local.mark_unsynced(check)
+                self._local.unsynced.add_check(check)
         for check_id in sorted(remote.keys() - self._local.checks.keys()):
             there = remote[check_id]
             if check_id != SERF_CHECK_ID and there.service_id != SERVERS_SERVICE_ID:
-                self._local.removed_checks[check_id] = there.service_id
+                self._local.unsynced.removed_checks[check_id] = there.service_id
 
     async def _write_marked(self) -> None:
-        if self._local.needs_catalog_states:
+        if self._local.runs.needs_catalog_states:
             await self._adopt_states()
-        version = self._local.version
-        if self._local.removed_services or self._local.removed_checks:
+        version = self._local.unsynced.version
+        if self._local.unsynced.removed_services or self._local.unsynced.removed_checks:
             await self._write_all(self._removals())
-        if not self._local.removed_services and not self._local.removed_checks:
-            self._local.removal_tokens.clear()
-            self._local.removal_origins.clear()
+        if not self._local.unsynced.removed_services and not self._local.unsynced.removed_checks:
+            self._local.unsynced.removal_tokens.clear()
+            self._local.unsynced.removal_origins.clear()
         if not self._node_in_sync:
             # Write the node first, so that the other writes can omit it and run concurrently.
             await self._register_node()
@@ -533,14 +537,14 @@ class AntiEntropy:
         options = ReadOptions(datacenter=self._node.datacenter)
         with self._unless_denied("node", self._node.node):
             checks = (await self._read(NodeChecks(node=self._node.node), options)).value
-        self._local.adopt_states({check.check_id: check for check in checks})
+        self._local.runs.adopt_states({check.check_id: check for check in checks})
 
     def _removals(self) -> list[CatalogWrite]:
         """Return removals, services first: removing a service in the catalog removes its checks."""
-        services = set(self._local.removed_services)
+        services = set(self._local.unsynced.removed_services)
         alone = [
             check_id
-            for check_id, service_id in self._local.removed_checks.items()
+            for check_id, service_id in self._local.unsynced.removed_checks.items()
             if service_id not in services
         ]
         return [
@@ -554,28 +558,30 @@ class AntiEntropy:
         )
         if service := self._local.services.get(service_id):
             # The service was registered again while it was being removed.
-            self._local.unsynced_services[service_id] = service
+            self._local.unsynced.services[service_id] = service
             for check in self._local.checks_of(service_id):
-                self._local.mark_unsynced(check)
-        self._local.removed_services.pop(service_id, None)
-        for check_id, owner in list(self._local.removed_checks.items()):
+                self._local.unsynced.add_check(check)
+        self._local.unsynced.removed_services.pop(service_id, None)
+        for check_id, owner in list(self._local.unsynced.removed_checks.items()):
             if owner == service_id:
-                del self._local.removed_checks[check_id]
+                del self._local.unsynced.removed_checks[check_id]
                 self._denied.pop(("check", check_id), None)
 
     async def _remove_check(self, check_id: str) -> None:
         await self._remove("check", check_id, Deregister(node=self._node.node, check_id=check_id))
         if check := self._local.checks.get(check_id):
-            self._local.mark_unsynced(check)
-        self._local.removed_checks.pop(check_id, None)
+            self._local.unsynced.add_check(check)
+        self._local.unsynced.removed_checks.pop(check_id, None)
 
     async def _remove(self, kind: BlockedKind, name: str, command: Deregister) -> None:
         """Remove a record from the catalog. If denied, a full sync retries with the agent token."""
         self._denied.pop((kind, name), None)
-        command = replace(command, origin=self._local.removal_origins.get((kind, name)))
+        command = replace(command, origin=self._local.unsynced.removal_origins.get((kind, name)))
         with self._unless_denied(kind, name):
             try:
-                await self._write_removal(command, self._local.removal_tokens.get((kind, name)))
+                await self._write_removal(
+                    command, self._local.unsynced.removal_tokens.get((kind, name))
+                )
             except PermissionDenied:
                 raise
             except Rejected as error:
@@ -603,9 +609,9 @@ class AntiEntropy:
         self._node_in_sync = node == self._node
 
     def _registrations(self) -> list[CatalogWrite]:
-        services = self._local.unsynced_services
+        services = self._local.unsynced.services
         marked: dict[str, list[LocalCheck]] = {service_id: [] for service_id in services}
-        for check in self._local.unsynced_checks.values():
+        for check in self._local.unsynced.checks.values():
             marked.setdefault(check.service_id, []).append(check)
         return [
             *(partial(self._register, None, [check]) for check in marked.pop("", ())),
@@ -634,15 +640,15 @@ class AntiEntropy:
                 # Still write the checks: the catalog may have an earlier version of the service.
                 await self._register_checks(replace(command, service=None), checks)
             service.origin = None
-            if self._local.unsynced_services.get(service_id) is service:
-                del self._local.unsynced_services[service_id]
+            if self._local.unsynced.services.get(service_id) is service:
+                del self._local.unsynced.services[service_id]
         else:
             await self._register_checks(command, checks)
         for check, written in zip(checks, sent, strict=True):
             check.origin = None
-            is_current = self._local.unsynced_checks.get(check.check_id) is check
+            is_current = self._local.unsynced.checks.get(check.check_id) is check
             if is_current and _same_check(check, written):
-                del self._local.unsynced_checks[check.check_id]
+                del self._local.unsynced.checks[check.check_id]
 
     async def _register_checks(self, command: Register, checks: list[LocalCheck]) -> None:
         """Write checks of one service or of the node, with one write for each token and author."""
@@ -743,9 +749,9 @@ def _service_name(command: Command, local: LocalState) -> str:
         case Register(checks=[check, *_]):
             return check.service_name
         case Deregister() if command.service_id:
-            return local.removed_services.get(command.service_id, "")
+            return local.unsynced.removed_services.get(command.service_id, "")
         case Deregister():
-            owner = local.services.get(local.removed_checks.get(command.check_id, ""))
+            owner = local.services.get(local.unsynced.removed_checks.get(command.check_id, ""))
             return owner.definition.name if owner else ""
     return ""
 

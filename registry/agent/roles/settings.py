@@ -12,7 +12,7 @@ from registry.plugins import Plugins
 from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import RpcPoolSettings
 from registry.rpc.security import RpcSecurity
-from registry.rpc.server import RpcServerSettings
+from registry.rpc.settings import RpcServerSettings
 from registry.rpc.stream import ConnectionLimits
 from registry.server.acl.settings import AclSettings
 from registry.server.cluster.reconcile import LocalServerFacts

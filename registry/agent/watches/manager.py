@@ -148,9 +148,9 @@ class Watches:
                 logger.warning(text, each.type)
                 continue
             if isinstance(handle, HttpHandler):
-                handle.dialer = self._facade.local.dialer
+                handle.dialer = self._facade.local.runs.dialer
             elif isinstance(handle, ExecHandler):
-                handle.scripts = self._facade.local.scripts
+                handle.scripts = self._facade.local.runs.scripts
             delivery = Delivery(each, handle, self._facade.local.clock, self._new_streak())
             made.append(Watch(each, delivery, self._new_streak()))
         return made

@@ -26,7 +26,7 @@ from registry.errors import PermissionDenied, RegistryError
 from registry.programs.program import user_shell
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 
 logger = logging.getLogger("registry.agent")
 

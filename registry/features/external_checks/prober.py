@@ -135,7 +135,7 @@ class _Prober:
             clock=local.clock,
             rng=local.rng,
             starts=self._starts,
-            probes=local.probes,
+            probes=local.runs.probes,
             turn=self._turns.setdefault(job.owner, asyncio.Semaphore(share)),
         )
 
@@ -151,12 +151,12 @@ class _Prober:
             CheckContext(
                 check_id=job.check_id,
                 node_name=local.node_name,
-                output_bytes_max=local.output_bytes_max(definition),
+                output_bytes_max=local.runs.output_bytes_max(definition),
                 local=local,
                 backend=None,
                 clock=local.clock,
                 dialer=self._dialer,
-                scripts=local.scripts,
+                scripts=local.runs.scripts,
                 rng=local.rng,
             )
         )

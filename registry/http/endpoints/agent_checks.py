@@ -189,5 +189,5 @@ async def _report(request: ApiRequest, status: KnownStatus, output: str) -> None
     except NotFound:
         # Today's Consul answers 404, but older Spring clients register again only after a 500.
         raise _UNKNOWN.error(request.argument) from None
-    local.update_ttl(request.argument, status, output)
+    local.runs.update_ttl(request.argument, status, output)
     await request.agent.sync.flush(local.checks[local.check_ids.of(request.argument)].definition)

@@ -69,7 +69,7 @@ from registry.state.kv import (
     KvPair,
     KvSet,
 )
-from registry.state.locks import KvLock, KvUnlock
+from registry.state.lock_commands import KvLock, KvUnlock
 from registry.state.pages import Pages
 
 routes = Routes(is_namespaced=True)

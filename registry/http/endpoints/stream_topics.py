@@ -30,7 +30,7 @@ from registry.state.catalog.records import fold
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvPair
-from registry.state.locks import Held, HeldLocks
+from registry.state.lock_commands import Held, HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
 from registry.values.catalog import SERVERS_SERVICE_ID, is_maintenance_id
 

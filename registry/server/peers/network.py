@@ -10,7 +10,8 @@ from registry.errors import ConfigError
 from registry.membership.addresses import format_address
 from registry.rpc.foreign import FindProtocol
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
-from registry.rpc.server import RpcServer, RpcServerSettings
+from registry.rpc.server import RpcServer
+from registry.rpc.settings import RpcServerSettings
 from registry.rpc.stream import Hello
 from registry.server.peers import peer_authenticator, raft_transport
 from registry.server.peers.addresses import AddressBook

@@ -25,8 +25,8 @@ import msgspec
 
 from registry.calls.base import decode
 from registry.errors import RegistryError
+from registry.rpc.caller import RemoteClient
 from registry.rpc.pool import Pool
-from registry.rpc.server import RemoteClient
 from registry.rpc.stream import Hello
 from registry.runtime.log_limiter import LogLimiter
 from registry.server.peers.addresses import AddressBook

@@ -26,9 +26,9 @@ import msgspec
 
 from registry.errors import TooLarge, Unreachable
 from registry.raft.messages import AnyMessage, Configuration
+from registry.rpc.caller import RemoteClient
 from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
 from registry.rpc.pool import Pool, RpcPoolSettings
-from registry.rpc.server import RemoteClient
 from registry.rpc.stream import Hello
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.peer_authenticator import Nonces

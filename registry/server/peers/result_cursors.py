@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from registry.errors import TimedOut
-from registry.rpc.server import RemoteClient
+from registry.rpc.caller import RemoteClient
 from registry.runtime.shares import CALL_BYTES, Budget, Claim, current_caller
 from registry.state.pages import Pages
 

@@ -23,7 +23,7 @@ from registry.state.catalog.records import (
     get_node,
     services_of_node,
 )
-from registry.state.kv import held_keys
+from registry.state.locks import held_keys
 from registry.state.machine import StateMachine
 from registry.state.sessions import (
     SessionDestroy,

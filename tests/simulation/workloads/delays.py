@@ -4,8 +4,8 @@ import asyncio
 import itertools
 import json
 
-from registry.state.kv import TIMED_DELAYS_LEVEL
 from registry.state.level import state_level
+from registry.state.locks import TIMED_DELAYS_LEVEL
 from simulation.cluster.cluster import Cluster
 from simulation.cluster.http import Reply
 from simulation.workloads.base import Workload

@@ -28,7 +28,7 @@ from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.kv import KvDelete, KvSet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate
 from registry.storage.store import Store
 from registry.values.acl import AclRole, Policy, Token

@@ -19,7 +19,7 @@ def bound[R](runner: R, dialer: Dialer, scripts: Scripts | None = None) -> R:
     """Return the runner, after it has received its context."""
     if isinstance(runner, NeedsContext):
         local = make_local(ManualClock())
-        scripts = scripts or local.scripts
+        scripts = scripts or local.runs.scripts
         runner.bind(CheckContext("c", "n1", 4096, local, None, LoopClock(), dialer, scripts))
     return runner
 

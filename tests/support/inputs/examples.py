@@ -22,7 +22,7 @@ from registry.state.cluster import PassFormerIndex
 from registry.state.data_loss import MarkComplete, MarkIncomplete
 from registry.state.freeze import SetFreeze
 from registry.state.level import RaiseLevel
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.values.acl import AclLink, AclRole, NodeIdentity, Policy, ServiceIdentity, Token
 from registry.values.catalog import ALIAS_KEYS, Check, CheckSpec, Locality, Service, ServicePort

@@ -48,19 +48,10 @@ from registry.state.catalog.commands import Deregister, DeregisterMember, Regist
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
 from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity, TrustPrimary
-from registry.state.kv import (
-    DATED_DELAYS,
-    KvCas,
-    KvDelete,
-    KvDeleteCas,
-    KvDeleteTree,
-    KvEndDelay,
-    KvPurge,
-    KvRelease,
-    KvSet,
-)
+from registry.state.kv import KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvPurge, KvSet
 from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel
-from registry.state.locks import KvLock, KvUnlock
+from registry.state.lock_commands import KvEndDelay, KvLock, KvRelease, KvUnlock
+from registry.state.locks import DATED_DELAYS
 from registry.state.operator import AutopilotSettings, SetAutopilot
 from registry.state.plugin_store import StoreWrite
 from registry.state.reencryption import NewCiphertext, Reencrypt

@@ -6,7 +6,9 @@ from registry.state import (
     data_loss,
     freeze,
     kv,
+    kv_expiry,
     level,
+    locks,
     operator,
     plugin_store,
     sessions,
@@ -31,15 +33,15 @@ def of_restore(reader: Reader) -> None:
 
 def of_kv(reader: Reader) -> None:
     locked = ((key, entry) for key, entry in kv.list_entries(reader, b"") if entry.session)
-    locks = (kv._lock_row(entry.session, key).removeprefix(kv._LOCKS) for key, entry in locked)
-    assert_keys(reader, kv._LOCKS, locks)
+    held = (locks._lock_row(entry.session, key).removeprefix(locks._LOCKS) for key, entry in locked)
+    assert_keys(reader, locks._LOCKS, held)
     # `kv-expiry` may have more rows: a key that is deleted twice keeps its first time there.
-    due = {raw + kv._DELAY_DUE + key for key, raw in rows_under(reader, kv._DELAYS)}
-    for table, kind in ((kv._TOMBSTONES, kv._TOMBSTONE_DUE), (kv._TREES, kv._TREE_DUE)):
+    due = {raw + kv_expiry.DELAY_DUE + key for key, raw in rows_under(reader, locks._DELAYS)}
+    for table, kind in ((kv._TOMBSTONES, kv_expiry.TOMBSTONE_DUE), (kv._TREES, kv_expiry.TREE_DUE)):
         for key, raw in rows_under(reader, table):
             due.add(encode_u64(kv._decode_tombstone(raw).due_ms) + kind + key)
-    expiries = {row for row, _ in rows_under(reader, kv._EXPIRY)}
-    delayed = {kv._DELAYED_DUE + key for key, _ in rows_under(reader, kv._DELAYED)}
+    expiries = {row for row, _ in rows_under(reader, kv_expiry.EXPIRY)}
+    delayed = {kv_expiry.DELAYED_DUE + key for key, _ in rows_under(reader, locks._DELAYED)}
     lasting = (due - expiries) | (delayed - {row[8:] for row in expiries})
     assert not lasting, f"each tombstone and lock delay expires: {min(lasting)!r}"
 
@@ -83,9 +85,9 @@ def of_sessions(reader: Reader) -> None:
             assert check, f"a session has its checks: {each}"
             assert check.status != CRITICAL, f"a critical check has no session: {each}"
     live = {fold(each.id) for each in by_id.values()}
-    ended = {row.decode() for row, _ in rows_under(reader, kv._RELEASES)}
+    ended = {row.decode() for row, _ in rows_under(reader, locks._RELEASES)}
     assert live.isdisjoint(ended), f"a live session keeps its locks: {live & ended}"
-    for holder, key in kv.all_locks(reader):
+    for holder, key in locks.all_locks(reader):
         assert holder in live or holder in ended, f"a lock has a live session: {key!r}"
 
 

@@ -31,7 +31,7 @@ from registry.raft.shell.disk import EngineNotes, ServerIdentity, TrustedStart
 from registry.rpc.stream import AnyFrame
 from registry.server.secrets import envelope
 from registry.server.views.messages import FollowCall, Updates
-from registry.state import kv, results
+from registry.state import kv, locks, results
 from registry.state.backup import restore
 from registry.state.base import ReadOptions
 from registry.state.indexes import Indexes
@@ -48,7 +48,7 @@ RECORD = REPOSITORY / "tests/upgrades/testdata/shapes.txt"
 OTHER_ROOTS: dict[str, Any] = {
     "row of a key": kv.KvEntry,
     "row of a deleted key": kv.Tombstone,
-    "row of locks to release": kv.LockRelease,
+    "row of locks to release": locks.LockRelease,
     "row of the newest version": Head,
     "row of a version": Version,
     "row of a deleted tree": TreeDeletion,

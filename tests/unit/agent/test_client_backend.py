@@ -31,7 +31,7 @@ from registry.server.peers.server_list import ServerList
 from registry.state.base import ReadOptions, Refused
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.testing.ports import free_ports
 from support.agents.servers import (
     DATACENTER,

@@ -113,7 +113,7 @@ def test_other_commands_report_a_broken_plugin_in_one_line(
         raise ModuleNotFoundError("No module named 'requests'")
 
     monkeypatch.setattr(
-        collection, "installed", lambda: [FoundPlugin("mine", "entry point", "", load)]
+        "registry.plugins.loaded.installed", lambda: [FoundPlugin("mine", "entry point", "", load)]
     )
     assert cli_commands() == {}
     (record,) = caplog.records
@@ -133,7 +133,8 @@ def test_services_from_a_directory_with_a_plugin_format(
             return [DefinitionSource(suffix=".lines", load=load)]
 
     monkeypatch.setattr(
-        collection, "installed", lambda: [FoundPlugin("lines", "entry point", "", Lines)]
+        "registry.plugins.loaded.installed",
+        lambda: [FoundPlugin("lines", "entry point", "", Lines)],
     )
     (tmp_path / "a.lines").write_text("web\napi\n")
     (tmp_path / "b.json").write_text('{"service": {"name": "db"}}')

@@ -27,7 +27,8 @@ from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
 from registry.server.server import Server
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
-from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvGet, KvPurge, KvSet
+from registry.state.kv import KvDelete, KvGet, KvPurge, KvSet
+from registry.state.kv_expiry import TOMBSTONE_TTL_MS
 from registry.state.machine import encode_command
 from registry.testing.in_process import agent_in_process
 from registry.testing.serving import make_facade, serving

@@ -26,9 +26,11 @@ from registry.errors import (
 )
 from registry.raft.config import RaftConfig
 from registry.raft.shell.settings import RaftSettings
+from registry.rpc.caller import RemoteClient
 from registry.rpc.connection import Connection, dial
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
-from registry.rpc.server import RemoteClient, RpcServer, RpcServerSettings
+from registry.rpc.server import RpcServer
+from registry.rpc.settings import RpcServerSettings
 from registry.rpc.stream import (
     PREFACE,
     AnyFrame,
@@ -474,7 +476,7 @@ async def test_a_client_of_another_datacenter_is_refused(address: str) -> None:
 async def test_a_refused_peer_cannot_fill_the_log(
     handlers: Handlers, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.rpc.server.REFUSAL_LINES_MAX", 3)
+    monkeypatch.setattr("registry.rpc.acceptor.REFUSAL_LINES_MAX", 3)
     server, address = make_server(handlers)
     async with running(server):
         for datacenter in "aaabcdef":

@@ -15,7 +15,8 @@ from registry.calls.datacenters import DatacenterServers, RelayCall
 from registry.calls.dumps import DUMP_NEXT, DumpCall
 from registry.calls.state import READ, READ_ON, WRITE, QueryCall, WriteCall
 from registry.errors import NoLeader, NoPath, OutcomeUnknown, ServerTooOld, Unavailable
-from registry.rpc.server import RemoteClient, RpcHandler
+from registry.rpc.acceptor import RpcHandler
+from registry.rpc.caller import RemoteClient
 from registry.server.datacenters import DatacenterClients, nearest_first
 from registry.server.endpoint import DUMPS_MAX
 from registry.state.base import ReadOptions

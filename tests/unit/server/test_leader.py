@@ -21,9 +21,11 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import ListNodes
 from registry.state.catalog.records import get_check, get_service
 from registry.state.key_listings import KvKeys
-from registry.state.kv import KvDelete, KvGet, KvSet, is_release_due, next_purge_ms
+from registry.state.kv import KvDelete, KvGet, KvSet
+from registry.state.kv_expiry import next_purge_ms
 from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel, state_level
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
+from registry.state.locks import is_release_due
 from registry.state.machine import encode_command
 from registry.state.operator import SetAutopilot
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionRenew

@@ -9,7 +9,7 @@ from itertools import chain, pairwise
 import pytest
 
 from registry.errors import TimedOut
-from registry.rpc.server import RemoteClient
+from registry.rpc.caller import RemoteClient
 from registry.rpc.stream import Hello
 from registry.runtime.background import Throttle, in_background
 from registry.server import long_reads

@@ -9,7 +9,6 @@ from registry.state.base import Query
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (
     PURGE_MAX,
-    TOMBSTONE_TTL_MS,
     TREE_KEYS_MAX,
     KvCas,
     KvDelete,
@@ -19,8 +18,8 @@ from registry.state.kv import (
     KvGet,
     KvPurge,
     KvSet,
-    next_purge_ms,
 )
+from registry.state.kv_expiry import TOMBSTONE_TTL_MS, next_purge_ms
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
 from support.agents.state import Replica, key_topics
 from support.invariants import assert_state

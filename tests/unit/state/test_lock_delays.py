@@ -2,11 +2,12 @@
 
 import pytest
 
-from registry.state import kv
+from registry.state import locks
 from registry.state.catalog.commands import Register
-from registry.state.kv import DATED_DELAYS, RELEASED_MAX, KvEndDelay, KvPurge, KvRelease
+from registry.state.kv import KvPurge
 from registry.state.level import RaiseLevel
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvEndDelay, KvLock, KvRelease
+from registry.state.locks import DATED_DELAYS, RELEASED_MAX
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import Topic
 from registry.state.txn import KvOperation, Txn
@@ -42,7 +43,7 @@ def test_only_the_leader_ends_a_delay_and_its_rows_go_afterwards() -> None:
     assert not can_lock(replica)
     locking = KvOperation(verb="lock", key=b"k0", session=session(replica))
     assert "lock delay" in str(replica.apply(Txn(operations=(locking,))))
-    assert list(kv.delayed_keys(replica.machine.reader, replica.now_ms)) == [b"k0"]
+    assert list(locks.delayed_keys(replica.machine.reader, replica.now_ms)) == [b"k0"]
     replica.apply(KvEndDelay(session=holder))
     assert can_lock(replica)
     replica.now_ms += HOUR_MS
@@ -63,7 +64,7 @@ def test_only_the_leader_ends_a_delay_and_its_rows_go_afterwards() -> None:
 def test_a_session_has_at_most_one_timer(delay_s: int, keys: int, timed_ms: list[int]) -> None:
     replica = newest_replica()
     end_holder(replica, delay_s, keys)
-    assert list(kv.running_delays(replica.machine.reader).values()) == timed_ms
+    assert list(locks.running_delays(replica.machine.reader).values()) == timed_ms
 
 
 def test_keys_that_are_released_later_share_the_delay_of_their_session() -> None:
@@ -82,15 +83,15 @@ def test_delays_with_a_date_get_a_timer_when_the_state_gets_its_level() -> None:
     started: dict[str, int] = {}
 
     def note(topics: frozenset[Topic]) -> None:
-        started.update(kv.started_delays(replica.machine.reader, topics))
+        started.update(locks.started_delays(replica.machine.reader, topics))
 
     replica.machine.topics.listen(note)
     end_holder(replica, 1)
     replica.now_ms -= HOUR_MS
     assert not started
     replica.apply(RaiseLevel(to=4))
-    assert started == kv.running_delays(replica.machine.reader) == {DATED_DELAYS: 60_000}
+    assert started == locks.running_delays(replica.machine.reader) == {DATED_DELAYS: 60_000}
     assert not can_lock(replica)
     replica.apply(KvEndDelay(session=DATED_DELAYS))
     assert can_lock(replica)
-    assert not kv.running_delays(replica.machine.reader)
+    assert not locks.running_delays(replica.machine.reader)

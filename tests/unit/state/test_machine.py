@@ -21,7 +21,7 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.key_listings import KvList
 from registry.state.kv import KvCas, KvDelete, KvDeleteTree, KvGet, KvPurge, KvSet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.machine import (
     SCHEMA,
     StateMachine,

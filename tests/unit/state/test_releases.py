@@ -9,20 +9,13 @@ import msgspec
 import pytest
 
 from registry.raft.messages import Entry, EntryKind
-from registry.state import kv
+from registry.state import kv, locks
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.key_listings import KvList
-from registry.state.kv import (
-    KvDelete,
-    KvDeleteTree,
-    KvEntry,
-    KvGet,
-    KvRelease,
-    KvSet,
-    is_release_due,
-)
-from registry.state.locks import KvLock, KvUnlock
+from registry.state.kv import KvDelete, KvDeleteTree, KvEntry, KvGet, KvSet
+from registry.state.lock_commands import KvLock, KvRelease, KvUnlock
+from registry.state.locks import is_release_due
 from registry.state.machine import encode_command
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionRenew
 from registry.state.txn import KvOperation, Txn, TxnOutcome
@@ -56,7 +49,7 @@ def released(replica: Replica) -> list[int]:
 
 
 def test_a_session_with_few_locks_ends_in_one_command() -> None:
-    replica, session = holding(kv.RELEASED_MAX)
+    replica, session = holding(locks.RELEASED_MAX)
     assert replica.apply(SessionDestroy(id=session)) is True
     assert released(replica) == []
     assert {entry.session for _, entry in replica.ask(KvList())} == {""}
@@ -83,7 +76,7 @@ def test_sessions_that_end_together_share_the_limit() -> None:
 
 
 def test_a_transaction_scans_for_ended_locks_only_while_there_may_be_some() -> None:
-    replica, session = holding(kv.RELEASED_MAX + 1)
+    replica, session = holding(locks.RELEASED_MAX + 1)
     fenced = Txn(operations=(KvOperation(verb="check-session", key=b"k/0000", session=session),))
     replica.apply(fenced)
     with patch.object(MemoryStore, "scan", autospec=True, side_effect=MemoryStore.scan) as scan:
@@ -216,4 +209,4 @@ def test_deleting_a_tree_does_not_read_all_locks() -> None:
     store.read = 0
     replica.apply(KvDeleteTree(prefix=b"t/"))
     assert store.read < kv.TREE_KEYS_MAX + 50
-    assert len(kv.held_keys(store, session)) == 2000
+    assert len(locks.held_keys(store, session)) == 2000

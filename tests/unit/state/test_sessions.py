@@ -5,18 +5,11 @@ import pytest
 from registry.state.base import Refused
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.key_listings import KvList
-from registry.state.kv import (
-    KvDelete,
-    KvDeleteTree,
-    KvEntry,
-    KvGet,
-    KvPurge,
-    KvSet,
-    held_keys,
-    next_purge_ms,
-)
+from registry.state.kv import KvDelete, KvDeleteTree, KvEntry, KvGet, KvPurge, KvSet
+from registry.state.kv_expiry import next_purge_ms
 from registry.state.level import RaiseLevel
-from registry.state.locks import KEYS_NAMED_MAX, Held, HeldLocks, KvLock, KvUnlock
+from registry.state.lock_commands import KEYS_NAMED_MAX, Held, HeldLocks, KvLock, KvUnlock
+from registry.state.locks import held_keys
 from registry.state.sessions import (
     SessionCreate,
     SessionDestroy,

@@ -6,7 +6,7 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.key_listings import KvKeys
 from registry.state.kv import TREE_KEYS_MAX, KvEntry, KvGet, KvSet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionInfo
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
 from registry.state.txn import (

@@ -87,7 +87,7 @@ from registry.state.freeze import GetFreeze
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvPurge
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
-from registry.state.locks import HeldLocks
+from registry.state.lock_commands import HeldLocks
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.recent_queries import ChangedAfter
 from registry.state.sessions import SessionInfo, SessionList, SessionsOfNode, SessionsWithTtl

@@ -16,7 +16,8 @@ from registry.features.appconfig.rollouts.storage import last_rollout
 from registry.features.appconfig.store.releases import last_number
 from registry.features.queries.state import TEMPLATES
 from registry.state.key_listings import KvList
-from registry.state.kv import TOMBSTONE_TTL_MS, KvDelete, KvDeleteTree, KvGet, KvPurge, KvSet
+from registry.state.kv import KvDelete, KvDeleteTree, KvGet, KvPurge, KvSet
+from registry.state.kv_expiry import TOMBSTONE_TTL_MS
 from registry.storage import Batch, Reader, Store, compaction, rocks
 from registry.storage.rocks import RocksStore
 from registry.testing.process import wait_until

@@ -4,10 +4,10 @@ from itertools import islice
 from typing import Final, override
 
 from registry.acl.permissions import Permissions
-from registry.state import kv
+from registry.state import kv, locks
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.base import Query
-from registry.state.locks import KEYS_NAMED_MAX
+from registry.state.lock_commands import KEYS_NAMED_MAX
 from registry.state.memory_query import MemoryQuery, StateMemory
 from registry.state.tables import rows_under
 from registry.state.topics import kv_prefix_topic, kv_topic
@@ -47,6 +47,6 @@ class LockWaits(MemoryQuery[list[tuple[bytes, int]]], tag="lock-waits", frozen=T
 
     @override
     def find(self, memory: StateMemory, cluster_id: str) -> tuple[int, list[tuple[bytes, int]]]:
-        keys = kv.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)
+        keys = locks.held_keys(memory.reader, self.session, KEYS_NAMED_MAX)
         count_of = memory.topics.count
         return 0, [(key, count) for key in keys if (count := count_of(kv_topic(key)))]

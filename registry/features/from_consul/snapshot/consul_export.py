@@ -11,7 +11,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from registry.runtime.wall_clock import now_ms
-from registry.state import kv
+from registry.state import kv, locks
 from registry.state.backup.consul.exporter import Exporter
 from registry.state.base import Transaction
 from registry.state.catalog.coordinates import COORDINATES
@@ -77,7 +77,7 @@ def _keys(exporter: Exporter) -> None:
             entry = kv.entry_to_change(Transaction(reader, exporter.index, 0), key)
         if entry:
             _key(exporter, key, entry)
-    for key in exporter.throttle.through(kv.delayed_keys(reader, now_ms())):
+    for key in exporter.throttle.through(locks.delayed_keys(reader, now_ms())):
         exporter.skip("lock delays", key.decode(errors="replace"), "the key can be locked at once")
 
 

@@ -345,12 +345,12 @@ async def test_a_ttl_waits_for_the_reports_that_a_stall_has_held_up(reports: boo
     local = make_local(clock := ManualClock())
     await local.start([], [ttl("c", 10)])
     async with running(local):
-        local.update_ttl("c", "passing", "")
+        local.runs.update_ttl("c", "passing", "")
         await clock.advance(9)
         clock.stall(30)
         await clock.advance(5)
         assert state_of(local, "c")[0] == "passing"
         if reports:
-            local.update_ttl("c", "passing", "")
+            local.runs.update_ttl("c", "passing", "")
         await clock.advance(6)
         assert state_of(local, "c")[0] == ("passing" if reports else "critical")

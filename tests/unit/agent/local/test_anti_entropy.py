@@ -149,12 +149,12 @@ async def test_a_sync_writes_only_changes(
     catalog.taken()
     await sync.flush()
     assert catalog.taken() == []
-    local.update_ttl("a-c", "passing", "")
+    local.runs.update_ttl("a-c", "passing", "")
     await sync.flush()
     (write,) = catalog.taken()
     assert isinstance(write, Register)
     assert (write.service, [each.check_id for each in write.checks]) == (None, ["a-c"])
-    local.update_ttl("a-c", "passing", "")
+    local.runs.update_ttl("a-c", "passing", "")
     await sync.flush()
     assert catalog.taken() == []
 
@@ -163,7 +163,7 @@ async def test_a_heartbeat_does_not_wait_for_servers_that_are_away(
     local: LocalState, sync: AntiEntropy, catalog: Catalog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await local.add_check(check := ttl("c", 1))
-    local.update_ttl("c", "passing", "")
+    local.runs.update_ttl("c", "passing", "")
     with monkeypatch.context() as outage:
         outage.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
         outage.setattr(catalog, "write", lambda command, token: asyncio.Event().wait())
@@ -208,9 +208,9 @@ async def test_a_write_that_arrives_late_is_undone_soon(
     async with running(local, sync):
         await clock.advance(1)
         with patch.object(catalog, "write", side_effect=OutcomeUnknown("no answer")) as lost:
-            local.update_ttl("c", "critical", "")
+            local.runs.update_ttl("c", "critical", "")
             await clock.settle()
-        local.update_ttl("c", "passing", "")
+        local.runs.update_ttl("c", "passing", "")
         await clock.advance(30)
         await catalog.write(*lost.call_args.args)
         assert (await catalog.checks())["c"].status == "critical"
@@ -228,12 +228,12 @@ async def test_a_restless_output_is_written_later(clock: ManualClock, catalog: C
     await local.add_check(ttl("c", 10_000))
     async with running(local, sync):
         await clock.advance(1)
-        local.update_ttl("c", "passing", "one")
+        local.runs.update_ttl("c", "passing", "one")
         await clock.settle()
         assert (await catalog.checks())["c"].output == "one"
         written = []
         for number in range(25):
-            local.update_ttl("c", "passing", f"later {number}")
+            local.runs.update_ttl("c", "passing", f"later {number}")
             await clock.advance(1)
             written.append((await catalog.checks())["c"].output)
         assert written[:6] == [f"later {number}" for number in range(6)]
@@ -241,8 +241,8 @@ async def test_a_restless_output_is_written_later(clock: ManualClock, catalog: C
         assert state_of(local, "c")[1] == "later 24"
         await clock.advance(90)
         assert (await catalog.checks())["c"].output == "later 24"
-        local.update_ttl("c", "passing", "newest")
-        local.update_ttl("c", "critical", "down")
+        local.runs.update_ttl("c", "passing", "newest")
+        local.runs.update_ttl("c", "critical", "down")
         await clock.settle()
         assert (await catalog.checks())["c"].output == "down"
 
@@ -254,7 +254,7 @@ async def test_output_is_written_at_once_without_an_update_interval(
     sync = make_sync(local, catalog)
     await local.add_check(ttl("c"))
     for output in ("one", "two"):
-        local.update_ttl("c", "passing", output)
+        local.runs.update_ttl("c", "passing", output)
         await sync.flush()
         assert (await catalog.checks())["c"].output == output
 
@@ -264,7 +264,7 @@ async def test_a_full_sync_does_not_write_deferred_output(
 ) -> None:
     await local.add_check(ttl("c"))
     for number in range(25):
-        local.update_ttl("c", "passing", str(number))
+        local.runs.update_ttl("c", "passing", str(number))
         await sync.flush()
     catalog.taken()
     await sync.sync_full()
@@ -378,7 +378,7 @@ async def test_tags_in_the_catalog_win_only_with_enable_tag_override(
     assert local.services["web"].definition.tags == expected
     assert local.checks["c"].service_tags == expected
     # A reload of the unchanged file does not restore the old tags.
-    await local.apply_definitions([given], [])
+    await local.files.apply([given], [])
     assert local.services["web"].definition.tags == expected
 
 
@@ -509,7 +509,7 @@ async def test_a_service_removed_from_the_catalog_is_restored_with_its_check(
         await local.add_service(service("web", ttl("c", 10_000)))
         await clock.settle()
         await catalog.write(Deregister(node="n1", service_id="web"))
-        local.update_ttl("c", "passing", "")
+        local.runs.update_ttl("c", "passing", "")
         await clock.advance(1)
         assert list(await catalog.services()) == ["web"]
         assert (await catalog.checks())["c"].status == "passing"
@@ -523,14 +523,14 @@ async def test_a_change_during_a_write_is_written_next(
 
     async def write(command: Command, token: str) -> Any:
         if local.checks["c"].status == "critical":
-            local.update_ttl("c", "passing", "meanwhile")
+            local.runs.update_ttl("c", "passing", "meanwhile")
         return await plain(command)
 
     catalog.write = write  # type: ignore[method-assign]
     await sync.sync_changes()
     await sync.sync_changes()
     assert (await catalog.checks())["c"].output == "meanwhile"
-    assert not local.unsynced_checks
+    assert not local.unsynced.checks
 
 
 async def test_changed_node_facts_are_written(
@@ -609,7 +609,7 @@ async def test_no_change_waits_in_a_known_outage(
     monkeypatch.setattr("registry.agent.local.anti_entropy.FLUSH_S_MIN", 0)
     monkeypatch.setattr(catalog, "write", lambda command, token: asyncio.Event().wait())
     await asyncio.wait_for(sync.flush(), 10)
-    assert local.unsynced_checks
+    assert local.unsynced.checks
 
 
 async def test_an_alias_keeps_its_status_in_an_outage(
@@ -652,7 +652,7 @@ async def test_an_edit_is_written_at_once(
     async with running(local, sync):
         await clock.settle()
         await catalog.write(Deregister(node="n1", service_id="db"))
-        await local.apply_definitions([replace(web, tags=("new",), port=1), service("db")], [])
+        await local.files.apply([replace(web, tags=("new",), port=1), service("db")], [])
         sync.files_edited()
         await clock.settle()
         found = await catalog.services()
@@ -665,7 +665,7 @@ async def test_the_deferred_output_of_a_removed_check_is_not_written(
 ) -> None:
     await local.add_check(ttl("c"))
     await sync.flush()
-    local.update_ttl("c", "critical", "later")
+    local.runs.update_ttl("c", "critical", "later")
     await local.remove_check("c")
     await clock.advance(600)
     await sync.flush()
@@ -750,7 +750,7 @@ async def test_a_service_that_the_servers_are_too_old_for_waits_for_their_upgrad
         failing = ttl("c", 10_000, status="critical")
         await local.add_service(service("web", failing, socket_path="new.sock"))
         await local.add_service(service("other"))
-        local.update_ttl("c", "critical", "")
+        local.runs.update_ttl("c", "critical", "")
         for _ in range(300):
             await clock.advance(1)
         services = await catalog.services()

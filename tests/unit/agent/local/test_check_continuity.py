@@ -49,7 +49,7 @@ class Host:
     async def define(self, *checks: CheckDefinition, **fields: Any) -> None:
         if self.uses_files:
             self.files = [service("web", *checks, **fields)]
-            await self.local.apply_definitions(self.files, ())
+            await self.local.files.apply(self.files, ())
         else:
             await self.local.add_service(service("web", *checks, **fields))
 
@@ -109,7 +109,7 @@ async def test_a_state_from_the_future_is_not_trusted(host: Host) -> None:
     """If the clock was set back, the state's age is unknown, and its TTL would last too long."""
     async with started(host):
         await host.define(ttl("c", 10))
-        host.local.update_ttl("c", "passing", "")
+        host.local.runs.update_ttl("c", "passing", "")
         await host.stack.aclose()
         host.clock = ManualClock(wall=host.clock.wall() - 3600)
         await host.start()
@@ -146,7 +146,7 @@ async def test_checks_run_at_once_after_a_crash(host: Host, status: CheckStatus)
 async def test_a_ttl_outlasts_an_announced_restart(host: Host, down_s: int, status: str) -> None:
     async with started(host):
         await host.define(ttl("c", 10))
-        host.local.update_ttl("c", "passing", "fine")
+        host.local.runs.update_ttl("c", "passing", "fine")
         host.local.expect_restart(30)
         await host.restart(down_s)
         await host.clock.advance(9)
@@ -163,7 +163,7 @@ async def test_restarts_in_a_row_keep_no_dead_program(
         await host.define(ttl("c", 10))
         for restart in range(3):
             if is_alive or not restart:
-                host.local.update_ttl("c", "passing", "fine")
+                host.local.runs.update_ttl("c", "passing", "fine")
             host.local.expect_restart(30)
             await host.restart(12)
         assert host.state[0] == status
@@ -173,7 +173,7 @@ async def test_restarts_in_a_row_keep_no_dead_program(
 async def test_the_deadline_of_a_ttl_stays(host: Host, how: str) -> None:
     async with started(host):
         await host.define(ttl("c", 600))
-        host.local.update_ttl("c", "passing", "fine")
+        host.local.runs.update_ttl("c", "passing", "fine")
         await host.clock.advance(500)
         await (host.restart() if how == "restart" else host.disturb(how, ttl("c", 600)))
         await host.clock.advance(99)
@@ -191,7 +191,7 @@ async def test_a_report_that_reads_like_an_expiry_stays_a_report(
 ) -> None:
     async with started(host):
         await host.define(ttl("c", 600))
-        host.local.update_ttl("c", "critical", output)
+        host.local.runs.update_ttl("c", "critical", output)
         for _ in range(2):
             await (host.restart() if how == "restart" else host.disturb(how, ttl("c", 600)))
             await host.clock.advance(601)

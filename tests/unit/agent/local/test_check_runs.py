@@ -25,15 +25,15 @@ async def test_an_alias_follows_a_local_service(local: LocalState, clock: Manual
         await local.add_service(service("a", ttl("c", status="passing", name="c's name")))
         await clock.settle()
         assert state_of(local, "al") == ("passing", "All checks passing.")
-        local.update_ttl("c", "critical", "bad")
+        local.runs.update_ttl("c", "critical", "bad")
         await clock.settle()
         assert state_of(local, "al") == ("critical", 'Aliased check "c\'s name" failing: bad')
-        local.update_ttl("c", "warning", "")
+        local.runs.update_ttl("c", "warning", "")
         await clock.settle()
         assert state_of(local, "al") == ("warning", 'Aliased check "c\'s name" failing: ')
         await local.add_check(ttl("node", status="passing"))
-        local.update_ttl("c", "passing", "")
-        local.update_ttl("node", "critical", "disk full")
+        local.runs.update_ttl("c", "passing", "")
+        local.runs.update_ttl("node", "critical", "disk full")
         await clock.settle()
         assert state_of(local, "al") == ("critical", 'Aliased check "node" failing: disk full')
         await local.remove_service("a")
@@ -69,7 +69,7 @@ async def test_aliases_in_a_ring_do_not_change_without_pause(local: LocalState) 
     async with running(local):
         for _ in range(2000):
             await asyncio.sleep(0)
-    assert local.version < 100
+    assert local.unsynced.version < 100
 
 
 async def test_an_alias_of_a_flapping_service_is_at_most_a_second_late(
@@ -79,8 +79,8 @@ async def test_an_alias_of_a_flapping_service_is_at_most_a_second_late(
     await local.add_service(service("b", alias("al", "a")))
     async with running(local):
         for _ in range(30):
-            local.update_ttl("c", "passing", "")
+            local.runs.update_ttl("c", "passing", "")
             await clock.settle()
-            local.update_ttl("c", "critical", "")
+            local.runs.update_ttl("c", "critical", "")
             await clock.advance(1)
             assert state_of(local, "al")[0] == "critical"

@@ -21,7 +21,7 @@ def script(check_id: str, **fields: Any) -> CheckDefinition:
 async def test_an_expired_ttl_shows_the_last_output(local: LocalState, clock: ManualClock) -> None:
     await local.add_check(ttl("a", 10))
     await local.add_check(ttl("b", 10, status="passing"))
-    local.update_ttl("a", "passing", "was fine")
+    local.runs.update_ttl("a", "passing", "was fine")
     async with running(local):
         await clock.advance(9)
         assert (state_of(local, "a")[0], state_of(local, "b")[0]) == ("passing", "passing")
@@ -31,7 +31,7 @@ async def test_an_expired_ttl_shows_the_last_output(local: LocalState, clock: Ma
             "TTL expired (last output before timeout follows): was fine",
         )
         assert state_of(local, "b") == ("critical", "TTL expired")
-        local.update_ttl("a", "warning", "back")
+        local.runs.update_ttl("a", "warning", "back")
         await clock.advance(9)
         assert state_of(local, "a") == ("warning", "back")
         await clock.advance(1)
@@ -42,7 +42,7 @@ async def test_reports_keep_a_ttl_check_alive(local: LocalState, clock: ManualCl
     await local.add_check(ttl("a", 10))
     async with running(local):
         for _ in range(10):
-            local.update_ttl("a", "passing", "")
+            local.runs.update_ttl("a", "passing", "")
             await clock.advance(7)
         assert state_of(local, "a") == ("passing", "")
 
@@ -59,26 +59,26 @@ async def test_only_ttl_checks_take_reports(local: LocalState) -> None:
     for check_id in ("t", "none", ""):
         text = f'CheckID "{check_id}" does not have associated TTL'
         with pytest.raises(Rejected, match=text):
-            local.update_ttl(check_id, "passing", "")
+            local.runs.update_ttl(check_id, "passing", "")
 
 
 async def test_long_reports_are_cut(local: LocalState) -> None:
     await local.add_check(ttl("a"))
-    local.update_ttl("a", "passing", "é" * 5000)
+    local.runs.update_ttl("a", "passing", "é" * 5000)
     output = state_of(local, "a")[1]
     assert output == "é" * 2048 + " ... (captured 4096 of 10000 bytes)"
     await local.add_check(ttl("b", output_max_size=3))
-    local.update_ttl("b", "passing", "abcdef")
+    local.runs.update_ttl("b", "passing", "abcdef")
     assert state_of(local, "b")[1] == "abc ... (captured 3 of 6 bytes)"
 
 
 async def test_output_can_be_discarded(clock: ManualClock) -> None:
     local = make_local(clock)
     await local.add_check(ttl("a"))
-    local.update_ttl("a", "passing", "words")
+    local.runs.update_ttl("a", "passing", "words")
     local.reconfigure(AgentConfig(discard_check_output=True))
     assert state_of(local, "a") == ("passing", "")
-    local.update_ttl("a", "warning", "words")
+    local.runs.update_ttl("a", "warning", "words")
     assert state_of(local, "a") == ("warning", "")
 
 
@@ -95,5 +95,5 @@ async def test_results_of_a_replaced_check_are_dropped(
 async def test_the_agent_limits_all_outputs(clock: ManualClock) -> None:
     local = make_local(clock, check_output_max_size=2)
     await local.add_check(ttl("a", output_max_size=3))
-    local.update_ttl("a", "passing", "abcdef")
+    local.runs.update_ttl("a", "passing", "abcdef")
     assert state_of(local, "a")[1] == "ab ... (captured 2 of 6 bytes)"

@@ -25,7 +25,7 @@ async def reload(local: LocalState, services: Any, checks: Any) -> DefinitionCha
         return {f"{kind} {key}": each for kind, table in kinds for key, each in table.items()}
 
     old = records()
-    await local.apply_definitions(services, checks)
+    await local.files.apply(services, checks)
     new = records()
     return DefinitionChanges(
         added=tuple(name for name in new if name not in old),
@@ -40,7 +40,7 @@ async def test_a_reload_changes_only_differences(local: LocalState) -> None:
     node = ttl("node")
     await local.start([web, db], [node])
     for check_id in ("w", "d", "node"):
-        local.update_ttl(check_id, "passing", check_id)
+        local.runs.update_ttl(check_id, "passing", check_id)
     before = dict(local.checks)
     changes = await reload(
         local, [web, replace(db, port=5), service("new")], [replace(node, notes="n")]

@@ -73,7 +73,7 @@ async def test_a_heartbeat_does_not_stand_in_for_a_probe(program: Program) -> No
     has_passed = await program.asked()
     await program.local.add_service(service("web", ttl("beat")))
     await program.clock.advance(1)
-    program.local.update_ttl("beat", "passing", "")
+    program.local.runs.update_ttl("beat", "passing", "")
     assert not has_passed()
     await program.clock.advance(EARLY_RUN_S)
     assert has_passed()
@@ -110,7 +110,7 @@ async def test_one_of_two_ttls_needs_a_heartbeat_also_behind_an_alias(
             await local.add_service(service("proxy", CheckDefinition(id="p", alias_service="WEB")))
             for beating, expected in (None, False), ("b", True):
                 if beating:
-                    local.update_ttl(beating, "passing", "")
+                    local.runs.update_ttl(beating, "passing", "")
                 await clock.advance(1)
                 assert {each.status for each in local.checks.values()} == {"passing"}
                 assert {demand_passes(local, it, since) for it in ("web", "proxy")} == {expected}

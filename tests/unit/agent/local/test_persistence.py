@@ -73,9 +73,9 @@ async def test_ttl_states_survive_until_they_expire(tmp_path: Path, clock: Manua
     first = await restarted(clock, tmp_path)
     await first.add_service(service("web", ttl("long", 60), ttl("short", 5), ttl("silent")))
     async with running(first):
-        first.update_ttl("long", "passing", "old")
-        first.update_ttl("long", "warning", "new")
-        first.update_ttl("short", "passing", "")
+        first.runs.update_ttl("long", "passing", "old")
+        first.runs.update_ttl("long", "warning", "new")
+        first.runs.update_ttl("short", "passing", "")
     await clock.advance(10)
     second = await restarted(clock, tmp_path)
     assert state_of(second, "long") == ("warning", "new")
@@ -93,7 +93,7 @@ async def test_ttl_states_of_checks_from_files(tmp_path: Path, clock: ManualCloc
     first = make_local(clock, data_dir=tmp_path)
     await first.start(definitions)
     async with running(first):
-        first.update_ttl("a", "passing", "fine")
+        first.runs.update_ttl("a", "passing", "fine")
     assert files(tmp_path) == {"services": 0, "checks": 0}
     second = make_local(clock, data_dir=tmp_path)
     await second.start(definitions)
@@ -133,7 +133,7 @@ async def test_a_check_registered_for_a_service_from_a_file_is_removed_with_it(
     local = make_local(clock, data_dir=tmp_path)
     await local.start([service("web")])
     await local.add_check(ttl("a", service_id="web"))
-    await local.apply_definitions([], [])
+    await local.files.apply([], [])
     assert files(tmp_path)["checks"] == 0
 
 
@@ -164,7 +164,7 @@ async def test_many_states_cause_few_writes(tmp_path: Path, clock: ManualClock) 
     await local.add_check(ttl("a"))
     async with running(local):
         for number in range(500):
-            local.update_ttl("a", "passing", str(number))
+            local.runs.update_ttl("a", "passing", str(number))
     assert (tmp_path / "check-states").read_bytes().count(b"\n") < 5
     second = await restarted(clock, tmp_path)
     assert state_of(second, "a") == ("passing", "499")

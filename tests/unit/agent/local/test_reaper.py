@@ -16,11 +16,11 @@ async def test_a_service_that_stays_critical_is_removed(
     await local.add_check(ttl("node", 1000, deregister_critical_service_after_ns=90 * SECOND))
     async with running(local):
         await clock.advance(80)
-        local.update_ttl("c", "passing", "")
+        local.runs.update_ttl("c", "passing", "")
         await clock.advance(60)
-        local.update_ttl("c", "critical", "")
+        local.runs.update_ttl("c", "critical", "")
         await clock.advance(85)
-        local.update_ttl("c", "critical", "still")
+        local.runs.update_ttl("c", "critical", "still")
         assert "web" in local.services
         await clock.advance(35)
         assert "web" not in local.services
@@ -54,7 +54,7 @@ async def test_a_service_that_recovers_while_another_is_removed_stays(
     remove_service = local.remove_service
 
     async def remove_during_a_heartbeat(service_id: str) -> bool:
-        local.update_ttl("second", "passing", "")
+        local.runs.update_ttl("second", "passing", "")
         return await remove_service(service_id)
 
     monkeypatch.setattr(local, "remove_service", remove_during_a_heartbeat)

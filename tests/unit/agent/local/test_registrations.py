@@ -12,7 +12,7 @@ async def test_a_service_is_completed(local: LocalState) -> None:
     await local.add_service(service("web"))
     found = local.services["web"]
     assert (found.definition.id, found.source) == ("web", "api")
-    assert list(local.unsynced_services) == ["web"]
+    assert list(local.unsynced.services) == ["web"]
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ async def test_ids_and_names_of_a_services_checks(local: LocalState) -> None:
 
 async def test_registering_again_keeps_state_and_other_checks(local: LocalState) -> None:
     await local.add_service(service("web", ttl("a")))
-    local.update_ttl("a", "passing", "fine")
+    local.runs.update_ttl("a", "passing", "fine")
     await local.add_service(service("web", ttl("a"), ttl("b"), tags=("v2",)))
     assert state_of(local, "a") == ("passing", "fine")
     await local.add_service(service("web", ttl("c")))

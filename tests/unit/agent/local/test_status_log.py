@@ -24,7 +24,7 @@ async def test_reports_and_the_expiry_of_a_ttl(
     async with running(local):
         await local.add_check(CheckDefinition(id="t", name="t", ttl_ns=10 * SECOND))
         for status in ("critical", "critical", "warning", "warning", "passing", "passing"):
-            local.update_ttl("t", status, 'a "b"\nc')
+            local.runs.update_ttl("t", status, 'a "b"\nc')
         await clock.advance(10)
         await clock.advance(60)
     lines = [(each.levelname, *split_fields(each.getMessage())) for each in caplog.records]

@@ -15,7 +15,7 @@ from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import kv_prefix_topic
 from registry.testing.consensus import InstantBackend

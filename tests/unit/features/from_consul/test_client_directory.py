@@ -356,7 +356,7 @@ async def test_an_interrupted_takeover_is_repeated(client: Client) -> None:
         with pytest.raises(StorageError, match="No space left"):
             await client.services()
     async with client.agent() as local:
-        assert (set(local.services), local.needs_catalog_states) == (SERVICES, True)
+        assert (set(local.services), local.runs.needs_catalog_states) == (SERVICES, True)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -402,7 +402,7 @@ async def test_checks_start_with_their_state_in_the_catalog(with_probe: Client, 
         await getattr(make_sync(local, catalog), how)()
         assert (await catalog.statuses()).items() > (before | {"grpc": "critical"}).items()
     async with with_probe.agent() as local:
-        assert (state_of(local, "probe")[0], local.needs_catalog_states) == ("passing", False)
+        assert (state_of(local, "probe")[0], local.runs.needs_catalog_states) == ("passing", False)
 
 
 async def test_a_check_that_may_be_hidden_is_written_after_its_first_run(client: Client) -> None:

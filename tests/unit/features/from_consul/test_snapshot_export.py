@@ -15,7 +15,7 @@ from registry.features.from_consul.snapshot.export import write_state
 from registry.features.mesh.entries import read_entry, store_entry
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.runtime.background import Unthrottled
-from registry.state import kv
+from registry.state import kv, locks
 from registry.state.acl.tables import POLICIES, save_token
 from registry.state.backup.consul.exporter import Target, parse_version
 from registry.state.backup.consul.stream import RecordStream
@@ -119,8 +119,8 @@ async def test_the_report_depends_on_the_version() -> None:
 
 def test_what_is_left_out_is_named(tx: Transaction) -> None:
     kv.add_entry(tx, b"\xff", kv.KvEntry(1, 1, 0, 0, "", b"v"))
-    kv.delay_lock(tx, b"delayed", 1 << 60)
-    kv.delay_lock(tx, b"no longer", 1)
+    locks.delay_lock(tx, b"delayed", 1 << 60)
+    locks.delay_lock(tx, b"no longer", 1)
     tx.put(STATE + encode_parts("of-a-newer-leader", "row"), b"")
     keys, report = written(tx, 2)
     assert [each[b"Key"] for each in keys] == [b"\xff"]
@@ -133,11 +133,11 @@ def test_what_is_left_out_is_named(tx: Transaction) -> None:
 
 @pytest.mark.parametrize("deletes", [False, True])
 def test_the_locks_of_an_ended_session_are_released(tx: Transaction, deletes: bool) -> None:
-    count = kv.RELEASED_MAX + 1
+    count = locks.RELEASED_MAX + 1
     for number in range(count):
         kv.add_entry(tx, b"%d" % number, kv.KvEntry(1, 1, 0, 1, "ended", b""))
     kv.release_keys(tx, "ended", deletes=deletes, delay_ms=0)
-    assert kv.is_release_due(tx)
+    assert locks.is_release_due(tx)
     assert [each[b"Session"] for each in written(tx, 2)[0]] == ([] if deletes else [b""] * count)
 
 

@@ -22,7 +22,7 @@ from registry.state.acl.tables import token_with_secret
 from registry.state.backup.dump import read_dump
 from registry.state.catalog.commands import Register
 from registry.state.catalog.records import get_check, get_node, get_service
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy, find_session
 from registry.storage.keys import STATE, encode_parts
 from registry.values.acl import ANONYMOUS_ACCESSOR, READ_ONLY_POLICY_ID, TemplateVariables

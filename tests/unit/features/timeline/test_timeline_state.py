@@ -32,7 +32,7 @@ from registry.state.base import Command, ReadOptions, Transaction, WriteOrigin
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.history import HOUR_MS, history_of
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.txn import KvOperation, Txn
 from registry.storage.store import Store

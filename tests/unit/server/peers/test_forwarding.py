@@ -33,7 +33,7 @@ from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.state.catalog.queries import ListNodes
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.state.txn import TxnRead
 from registry.values.reporting.recorder import NullRecorder

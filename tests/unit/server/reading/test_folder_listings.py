@@ -13,7 +13,7 @@ from registry.acl.usage import RecordingPermissions
 from registry.server import long_reads
 from registry.server.long_reads import FirstSlice, TakesLong
 from registry.server.reading.folder_listings import FolderListings
-from registry.state import key_listings, kv, recent
+from registry.state import key_listings, kv, kv_expiry, recent
 from registry.state.base import Command
 from registry.state.key_listings import KvKeys
 from registry.state.kv import KvDelete, KvDeleteTree, KvPurge, KvSet
@@ -53,7 +53,7 @@ async def test_answers_equal_those_of_the_store(
     replica = Replica()
     query = KvKeys(prefix=b"a/", separator=separator)
     for step in range(150):
-        replica.now_ms += kv.TOMBSTONE_TTL_MS // 2
+        replica.now_ms += kv_expiry.TOMBSTONE_TTL_MS // 2
         replica.apply_all([any_change(rng) for _ in range(rng.randint(1, 5))])
         permissions = rng.choice((ALL_PERMISSIONS, SOME_PERMISSIONS))
         skipping = FilteringPermissions(permissions)

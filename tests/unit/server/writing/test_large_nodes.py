@@ -11,7 +11,7 @@ from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.records import get_node, services_of_node
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionList
 from registry.values.catalog import Check, Service
 from support.agents.state import Replica

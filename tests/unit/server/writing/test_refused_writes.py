@@ -14,7 +14,7 @@ from registry.state.backup.dump import STATE_STOP
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Register
 from registry.state.indexes import APPLIED
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionList
 from registry.state.txn import CheckOperation, KvOperation, NodeOperation, Txn, TxnOutcome
 from registry.storage.keys import STATE

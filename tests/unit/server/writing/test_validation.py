@@ -11,7 +11,7 @@ from registry.server.writing.validation import plugin_refusal, public_writes
 from registry.state import base
 from registry.state.base import Command, Refused
 from registry.state.kv import KeyCommand, KvCas, KvDelete, KvDeleteCas, KvDeleteTree, KvPurge, KvSet
-from registry.state.locks import KvLock, KvUnlock
+from registry.state.lock_commands import KvLock, KvUnlock
 from registry.state.txn import KvOperation, NodeOperation, Txn
 from registry.values.catalog import Node
 

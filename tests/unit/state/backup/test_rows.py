@@ -45,18 +45,10 @@ from registry.state.changes import Cursor
 from registry.state.cluster import CreateIdentity
 from registry.state.freeze import SetFreeze
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import (
-    ENTRIES,
-    RELEASED_MAX,
-    KvDelete,
-    KvDeleteTree,
-    KvEntry,
-    KvPurge,
-    KvRelease,
-    KvSet,
-)
+from registry.state.kv import ENTRIES, KvDelete, KvDeleteTree, KvEntry, KvPurge, KvSet
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
-from registry.state.locks import KvLock
+from registry.state.lock_commands import KvLock, KvRelease
+from registry.state.locks import RELEASED_MAX
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.operator import GetAutopilot
 from registry.state.sessions import SessionCreate, SessionDestroy, SessionList, SessionsOfNode
