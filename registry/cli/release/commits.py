@@ -219,7 +219,7 @@ def print_heads(call: Invocation, app: str = "", repository: str = "") -> None:
     try:
         response = call.client.get(_PATH, {"repository": repository or None})
     except ApiError:
-        return  # during an upgrade, the servers may not have this endpoint yet
+        return  # the rest of the status is still worth showing
     for result in decode(response.json(), list[CommitObject]):
         shown = result
         if app:  # the status of one application has explained its hold already

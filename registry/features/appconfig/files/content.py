@@ -24,17 +24,11 @@ DEFAULT: Final = "default"
 #: In order of precedence, the lowest first.
 SPRING_SUFFIXES: Final = (".yaml", ".yml", ".properties")
 
-#: The feature levels from which only these files are served by name, besides whole files: selected
-#: files, Spring's selected files, and no others.
-_SELECTED_FILES_LEVEL: Final = 4
-_SPRING_FILES_LEVEL: Final = 5
-WHOLE_FILES_LEVEL: Final = 6
-
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
 
 
 class FileLevels(msgspec.Struct, frozen=True):
-    """The feature levels at which two sets of files were released, and the cluster's level."""
+    """The type of an unused field of `Case`, which servers send to other agents."""
 
     old: int
     new: int
@@ -183,15 +177,6 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         # Unless a file is empty, its layers decide: documents and imports can have conditions.
         selected.difference_update(each.path for each in self.layers)
         return selected.union(each.path for each in self.select(profiles))
-
-    def fetchable_paths(self, profiles: Sequence[str], level: int) -> set[str]:
-        """Return the parsed files that a reader can fetch by name, if released at this level."""
-        if level >= WHOLE_FILES_LEVEL:
-            return set()
-        if level < _SELECTED_FILES_LEVEL:
-            return {each.path for each in self.files if not each.name}
-        selected = self.selected_paths(profiles)
-        return selected if level < _SPRING_FILES_LEVEL else set(filter(self.is_springs, selected))
 
     def is_springs(self, path: str) -> bool:
         """Whether the repository has Spring's layout, and Spring would parse such a file."""

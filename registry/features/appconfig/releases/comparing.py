@@ -14,8 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.values import SERVE_WHOLE
-from registry.features.appconfig.files.content import DEFAULT, Content, FileLevels
+from registry.features.appconfig.files.content import DEFAULT, FileLevels
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Assignment, Change
 from registry.features.appconfig.store.revisions import Override, Profiles, Revision, label_of
@@ -35,11 +34,6 @@ ERRORS_MAX: Final = 10
 REPORTED_MAX: Final = 64
 _LIST_INDEX: Final = re.compile(r"\[\d+\]")
 
-_EXEMPTION_ENDS: Final = (
-    "with its first new files since the upgrade, a program can no longer fetch these by name: {}. "
-    f"Their settings are served as before. Only if a program fetches one: {SERVE_WHOLE}"
-)
-
 
 class Case(msgspec.Struct, frozen=True):
     """All that is needed to compare two revisions of an application."""
@@ -52,8 +46,7 @@ class Case(msgspec.Struct, frozen=True):
     reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
     withdrawn: dict[int, tuple[int, ...]] = {}  # unused; a field that was sent must stay
     exempt: Annotated[tuple[bool, bool] | None, Since(4)] = None  # unused too
-    #: None if exempt files do not count. See `store/exemption.py`.
-    levels: Annotated[FileLevels | None, Since(5)] = None
+    levels: Annotated[FileLevels | None, Since(5)] = None  # unused too
 
 
 class Comparison(msgspec.Struct):
@@ -149,33 +142,6 @@ class _Merger:
         return None
 
 
-def _exempt_files(case: Case, profiles: Profiles) -> tuple[dict[str, str], dict[str, str]]:
-    """The old and the new digests of the files that a reader can fetch only by an exemption."""
-    if (levels := case.levels) is None:
-        return {}, {}
-
-    def digests(content: Content, level: int) -> dict[str, str]:
-        if level == levels.present:
-            return {}
-        paths = content.fetchable_paths(profiles, level)
-        paths -= content.fetchable_paths(profiles, levels.present)
-        return {it.path: it.digest for it in content.files if it.path in paths}
-
-    return digests(case.old.content, levels.old), digests(case.new.content, levels.new)
-
-
-def _lost_paths(case: Case, readers: Iterable[Profiles]) -> list[str]:
-    """The files that stay parsed, and that one of these readers can no longer fetch by name."""
-    exempt = (_exempt_files(case, each) for each in readers)
-    lost = {path for old, new in exempt for path in old.keys() - new.keys()}
-    return sorted(lost.intersection(it.path for it in case.new.content.files if not it.name))
-
-
-def _exempt_files_differ(case: Case, profiles: Profiles) -> bool:
-    old, new = _exempt_files(case, profiles)
-    return old != new
-
-
 def _configurations(revision: Revision) -> list[Profiles]:
     """Return the profile sets to check: each profile alone, and the empty set.
 
@@ -211,7 +177,7 @@ def compare(case: Case, room_bytes: int) -> Comparison:
     for profiles in listed | dict.fromkeys([(), *case.reported]):
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
-        is_changed = old.identity != new.identity or _exempt_files_differ(case, profiles)
+        is_changed = old.identity != new.identity
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
             _add_changes(found, case.app, profiles, old.configuration, new.configuration)
@@ -222,9 +188,6 @@ def compare(case: Case, room_bytes: int) -> Comparison:
         if profiles in validated:
             _add_problems(found, merger, case, profiles, (old, new))
             found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
-    if lost := _lost_paths(case, found.changed):
-        more = f" and {len(lost) - ERRORS_MAX} more" if len(lost) > ERRORS_MAX else ""
-        found.warnings.insert(0, _EXEMPTION_ENDS.format(", ".join(lost[:ERRORS_MAX]) + more))
     found.hidden = dict(_hidden_changes(merger, case))
     for texts in found.errors, found.override_errors, found.warnings:
         del texts[ERRORS_MAX:]
@@ -317,10 +280,7 @@ def needs_approval(case: Case) -> bool:
         plain = replace(revision, overrides=tuple(it for it in revision.overrides if not it.secret))
         return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
 
-    return any(
-        _exempt_files_differ(case, each) or guarded(case.old, each) != guarded(case.new, each)
-        for each in listed
-    )
+    return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
 
 
 def differs(case: Case) -> bool:
@@ -336,10 +296,7 @@ def differs(case: Case) -> bool:
         files = merger.files_alone(revision, profiles)
         return files.identity, {each.target: each.value for each in plain}
 
-    return any(
-        _exempt_files_differ(case, each) or seen(case.old, each) != seen(case.new, each)
-        for each in _used_profiles(case)
-    )
+    return any(seen(case.old, each) != seen(case.new, each) for each in _used_profiles(case))
 
 
 def rolled_back(earlier: Case | None, later: Case) -> list[str]:

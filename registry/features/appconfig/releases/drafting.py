@@ -15,9 +15,7 @@ from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.files.content import (
     MANIFEST,
-    WHOLE_FILES_LEVEL,
     Content,
-    FileLevels,
     is_name,
     validate_name,
 )
@@ -25,7 +23,7 @@ from registry.features.appconfig.files.tree import ANY, Released, Tree
 from registry.features.appconfig.releases import comparing, uploads
 from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
-from registry.features.appconfig.releases.history import Earlier, rollback_target, served_before
+from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.fleet import profiles_in_use
@@ -39,7 +37,6 @@ from registry.features.appconfig.store.current import (
     member_services,
 )
 from registry.features.appconfig.store.edits import Edit
-from registry.features.appconfig.store.exemption import files_level, levels_of
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
@@ -70,12 +67,6 @@ VALUE_BYTES_MAX: Final = 32 << 10
 REPOSITORY_CHARACTERS_MAX: Final = 256
 #: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
-
-_EXEMPTION_ENDS: Final = (
-    "with the repository's first new files since the upgrade, a program can no longer fetch its "
-    "YAML and properties files by name. Their settings are served as before, also as Spring's "
-    "/APP-PROFILES.yml"
-)
 
 
 class Conflict(Exception):
@@ -118,18 +109,12 @@ class Attempt:
             validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
         self.validate_right(claims)
 
-    async def differs(
-        self,
-        draft: AppDraft,
-        old: Revision,
-        new: Revision,
-        levels: FileLevels | None = None,
-    ) -> bool:
+    async def differs(self, draft: AppDraft, old: Revision, new: Revision) -> bool:
         """Whether two revisions differ for the profiles that the application's instances use."""
         if old == new or old.content.errors or new.content.errors:
             return old != new
         case = await self.read(self.case_in_use, draft, old, new)
-        return await in_sandbox(self.tenant, comparing.differs, replace(case, levels=levels))
+        return await in_sandbox(self.tenant, comparing.differs, case)
 
     def case_in_use(
         self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
@@ -230,9 +215,6 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
     draft.tree = None if tree == draft.old_tree else tree
     plan.same_head = 0 if draft.tree else old.head
-    is_first_at_level = files_level(reader, old.head) < WHOLE_FILES_LEVEL <= files_level(reader, 0)
-    if draft.tree and is_first_at_level and _serves_unknown_names(draft.old_tree):
-        plan.warnings.append(_EXEMPTION_ENDS)
     plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
     known = ownership.known_names(draft.old_tree, tree, reader)
     named = set(named_in(tree))
@@ -254,11 +236,6 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     kept = (app for app, row in ownership.rows.items() if row.keeps_valid_files)
     for app in sorted(filter(ownership.owns, {*broken, *kept}.difference(known))):
         _pin_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
-
-
-def _serves_unknown_names(tree: Tree) -> bool:
-    """Whether Spring's files may have readers that no plan compares, because they are not known."""
-    return tree.is_spring and any(each.endswith(ANY) for each in tree.claims)
 
 
 def _validate_same_directory(old: Tree, new: Tree) -> None:
@@ -427,7 +404,7 @@ async def draft_rollback(attempt: Attempt) -> None:
     if number == current.number > 0 or (ends_change and not number):
         return
     before = await attempt.read(served_before, current, None)
-    while before and not await _differs_from(attempt, draft, before):
+    while before and not await attempt.differs(draft, old, before.revision):
         before = await attempt.read(served_before, current, before)
     target = await attempt.read(lambda reader: rollback_target(reader, current, number, before))
     if not current.is_known:
@@ -442,14 +419,6 @@ async def draft_rollback(attempt: Attempt) -> None:
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number
     draft.files_number = target.files_number
-
-
-async def _differs_from(attempt: Attempt, draft: AppDraft, earlier: Earlier) -> bool:
-    """Whether a release since the earlier one has counted as a change for the profiles in use."""
-    numbers = draft.current.files_number, earlier.files_number
-    levels = await attempt.read(levels_of, *numbers)
-    levels = replace(levels, present=max(levels.old, levels.new))  # as it was counted then
-    return await attempt.differs(draft, draft.old, earlier.revision, levels)
 
 
 def _validate_own_file(current: Current, number: int, reader: Reader) -> None:

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.agent.api.actor import Actor
-from registry.api_objects import level_3
 from registry.api_objects.reasons import failure_text
 from registry.api_objects.rollouts import State
 from registry.errors import CommandRefused, InvalidInput
@@ -330,11 +329,7 @@ async def _until_unmoved[T](release: Callable[[], Awaitable[T]]) -> T:
 def _released(
     app: str, number: int, state: State, reason: str, awaits_recovery: bool | None
 ) -> ReleasedApplication:
-    if awaits_recovery is None:
-        awaits_recovery = state is State.RUNNING and level_3.reason_of(
-            state, reason, app
-        ).holds_files(state)
-    return ReleasedApplication(app, number, state.value, reason, awaits_recovery)
+    return ReleasedApplication(app, number, state.value, reason, bool(awaits_recovery))
 
 
 def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
@@ -344,7 +339,7 @@ def _standings(stored: Sequence[Summary]) -> Sequence[ReleasedApplication]:
             each.release.number,
             it.state,
             it.reason,
-            None if each.awaiting_recovery is None else it.application in each.awaiting_recovery,
+            it.application in (each.awaiting_recovery or ()),
         )
         for each in stored
         for it in each.applications

@@ -16,7 +16,6 @@ from registry.api_objects.release_plans import (
 )
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
-from registry.features.appconfig.files.content import FileLevels
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.comparing import Case, Comparison
@@ -32,7 +31,6 @@ from registry.features.appconfig.rollouts.queries import may_read_instance
 from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.rollouts.setbacks import last_setback
 from registry.features.appconfig.store.commits import last_commit
-from registry.features.appconfig.store.exemption import levels_of
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.features.appconfig.store.rights import may_read_folder
@@ -181,7 +179,7 @@ class Judge:
             rollout = replace(
                 rollout.in_state(rollout.state, obstacle.reason), wait_reason=obstacle.text
             )
-        if draft.needs_approval and await self._needs_approval(draft, new, case.levels):
+        if draft.needs_approval and await self._needs_approval(draft, new):
             if draft.is_removal and draft.running_edits:  # a removal cannot be queued
                 self._stop(draft, "invalid", [_REMOVAL_WAITS])
                 return
@@ -212,7 +210,6 @@ class Judge:
         return replace(
             self.attempt.draft.case(draft.app, draft.old, new, reader),
             reported=reported_profiles(reader, draft.app)[: comparing.REPORTED_MAX],
-            levels=levels_of(draft.current.files_number, draft.files_number, reader),
         )
 
     def _is_stopped(self, draft: AppDraft, found: Comparison) -> bool:
@@ -284,9 +281,7 @@ class Judge:
             return Reason("no-change")
         return Reason("immediate") if self.attempt.proposal.is_immediate else None
 
-    async def _needs_approval(
-        self, draft: AppDraft, new: Revision, levels: FileLevels | None
-    ) -> bool:
+    async def _needs_approval(self, draft: AppDraft, new: Revision) -> bool:
         """Whether the change needs approval now, or together with an unfinished release."""
         attempt = self.attempt
         pairs = [(draft.base, new)]
@@ -296,8 +291,6 @@ class Judge:
         for before, after in pairs:
             if before.content.approval or after.content.approval:
                 case = await attempt.read(attempt.draft.case, draft.app, before, after)
-                if draft.edit.has_files:
-                    case = replace(case, levels=levels)
                 if await in_sandbox(attempt.tenant, comparing.needs_approval, case):
                     return True
         return False

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.content import FileLevels
 from registry.features.appconfig.releases import comparing
 from registry.features.appconfig.releases.comparing import Comparison
 from registry.features.appconfig.releases.drafting import Attempt
@@ -25,7 +24,6 @@ from registry.features.appconfig.rollouts.queueing import (
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import activity_of, trials_of
 from registry.features.appconfig.store.edits import Edit, surviving
-from registry.features.appconfig.store.exemption import levels_of
 from registry.features.appconfig.store.objects import get_revision
 from registry.features.appconfig.store.revisions import Profiles, Revision
 from registry.runtime.sandbox import in_sandbox
@@ -134,8 +132,7 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
     assert draft.new is not None
     rollout = replace(rollout, edits=(*draft.carried_edits, draft.edit))
     if rollout.state is State.RUNNING and rollout.terms.services == pending.terms.services:
-        levels = await attempt.read(levels_of, pending.files_number, draft.files_number)
-        found = await _compare(attempt, draft.app, draft.pending_revision, draft.new, levels)
+        found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
         if set(found.unchanged).issuperset(await attempt.read(_profiles_on_trial, draft.app)):
             rollout = replace(rollout, keeps_step=True)
             attempt.plan.warn(
@@ -204,14 +201,8 @@ def _profiles_on_trial(app: str, reader: Reader) -> list[Profiles]:
     return sorted({*reported_profiles(reader, app), *(it for it in tried if it is not None)})
 
 
-async def _compare(
-    attempt: Attempt,
-    app: str,
-    old: Revision,
-    new: Revision,
-    levels: FileLevels | None = None,
-) -> Comparison:
+async def _compare(attempt: Attempt, app: str, old: Revision, new: Revision) -> Comparison:
     case = await attempt.read(attempt.draft.case, app, old, new)
     reported = (await attempt.read(_profiles_on_trial, app))[: comparing.REPORTED_MAX]
-    case = replace(case, reported=reported, levels=levels)
+    case = replace(case, reported=reported)
     return await in_sandbox(attempt.tenant, comparing.compare, case, 0)

@@ -94,7 +94,7 @@ class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
     steps: list[ReleaseStepObject] = []
     bake_ms: int = 0
     gaps: list[Gap] = []
-    #: Whether its files wait for a harmed instance. None in the plan of an older leader.
+    #: Whether its files wait for a harmed instance.
     awaits_recovery: Annotated[bool | None, Since(4)] = msgspec.field(default=None, name="is_held")
 
 

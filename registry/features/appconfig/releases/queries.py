@@ -61,7 +61,7 @@ class Summary(msgspec.Struct, frozen=True):
     release: Release
     is_head: bool
     applications: list[ReleaseStandingObject]
-    #: The applications whose files wait for a harmed instance. None from an older server.
+    #: The applications whose files wait for a harmed instance.
     awaiting_recovery: Annotated[tuple[str, ...] | None, Since(4)] = msgspec.field(
         default=None, name="held"
     )

@@ -16,7 +16,6 @@ from registry.features.appconfig.rollouts.storage import (
     Activity,
     Pin,
     activity_of,
-    get_rollout,
     pins_topic,
 )
 from registry.features.appconfig.serving.instances import (
@@ -35,7 +34,6 @@ from registry.features.appconfig.store.current import (
     served_index,
     served_topics,
 )
-from registry.features.appconfig.store.exemption import files_level
 from registry.features.appconfig.store.objects import get_revision, packed_object
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.repositories import CLAIMS_TOPIC
@@ -55,8 +53,6 @@ PROFILES_MAX: Final = 32
 #: The size limit for a request's application, profile, instance and node names together. They are
 #: stored in the instance's report.
 NAMES_BYTES_MAX: Final = 1024
-
-_STILL_SERVED: Final = "Releases that are made after the upgrade is finished will refuse this file."
 
 
 class Selection(NamedTuple):
@@ -114,7 +110,7 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_canary: bool = False
     #: The release number has not changed since this index.
     release_index: int = 0
-    #: Names the requested profiles that select nothing, and a file that will be refused.
+    #: Names the requested profiles that select nothing.
     warning: Annotated[str, Advisory] = ""
 
 
@@ -180,13 +176,11 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
         if error := other_name_error(permissions, reader, current, self._spring_files(revision)):
             return 0, Served(status=403, problem=error)
-        tried = get_rollout(reader, self.app, number) if is_canary and self.file else None
-        found = self._find(permissions, reader, revision, (tried or current).files_number)
+        found = self._find(permissions, reader, revision)
         unused = UnusedProfiles(permissions, self.app, revision)
-        warnings = () if found.problem else (unused.warning(self.profiles), found.warning)
         served = replace(
             found,
-            warning=" ".join(filter(None, warnings)),
+            warning="" if found.problem else unused.warning(self.profiles),
             pinned={} if self.instance else {each.number: each.hashes for each in pins},
             release=number,
             repository=current.repository,
@@ -238,9 +232,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         elif found := find_named(content, self.app, self.profiles, self.file):
             yield found
 
-    def _find(
-        self, permissions: Permissions, reader: Reader, revision: Revision, files_number: int
-    ) -> Served:
+    def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
         # Like Spring Cloud Config Server, a Spring repository answers for any name, even without
         # values.
         if not (revision.content.files or revision.content.prefers_first_file):
@@ -249,7 +241,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
                 "release apply DIRECTORY`"
             )
         if self.file:
-            return self._file(permissions, reader, revision, files_number)
+            return self._file(permissions, reader, revision)
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
         # Build the sources with digests in place of the documents, so that hashing them is cheap.
@@ -259,9 +251,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         )
         return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
 
-    def _file(
-        self, permissions: Permissions, reader: Reader, revision: Revision, files_number: int
-    ) -> Served:
+    def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
         content = revision.content
         if (file := find_named(content, self.app, self.profiles, self.file)) is None:
             return _missing(missing_text(content, self.app, self.file))
@@ -271,14 +261,10 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
             return denial
         if file.error and not file.size_bytes:  # it could not be read, such as a broken link
             return Served(status=422, problem=file.error)
-        warning = ""
         if not file.name:
             problem = not_whole_text(content, file, self.app, self.profiles, self.file)
-            level = files_level(reader, files_number)
-            if file.path not in content.fetchable_paths(self.profiles, level):
-                return Served(status=422, problem=problem)
-            warning = f"{_STILL_SERVED} {problem}"
-        return Served(file=packed_object(reader, file.digest), digest=file.digest, warning=warning)
+            return Served(status=422, problem=problem)
+        return Served(file=packed_object(reader, file.digest), digest=file.digest)
 
 
 def _missing(problem: str) -> Served:

@@ -1,23 +1,22 @@
-"""The feature level at which an application's files were released.
+"""A table that only the feature levels below 7 write, and that nothing reads.
 
     config-exemption  level -> Exemption
 
-Lower levels served more files by name (`Content.fetchable_paths`). A program may depend on such a
-file, so the files of those releases stay readable.
+It has the first release of each level, because those levels served the settings files of earlier
+releases by name. Snapshots have the table, and all servers of an open upgrade write the same rows.
 """
 
 from typing import Final
 
 import msgspec
 
-from registry.features.appconfig.files.content import FileLevels
 from registry.state.base import Transaction
 from registry.state.level import state_level
 from registry.state.tables import Table
-from registry.storage.store import Reader
 
 #: The key of the row for each level that has ended an exemption.
 _KEYS: Final = {4: "end", 5: "end-5", 6: "end-6"}
+_UNUSED_LEVEL: Final = 7
 
 
 class Exemption(msgspec.Struct, frozen=True):
@@ -28,21 +27,8 @@ class Exemption(msgspec.Struct, frozen=True):
 EXEMPTION: Final = Table("config-exemption", Exemption)
 
 
-def files_level(reader: Reader, files_number: int) -> int:
-    """Return the level whose rule holds for the files of a release. 0 means the next release."""
-    if not files_number:
-        return state_level(reader)
-    rows = ((level, EXEMPTION.get(reader, key)) for level, key in _KEYS.items())
-    return max((level for level, row in rows if row and files_number >= row.end), default=3)
-
-
-def levels_of(old: int, new: int, reader: Reader) -> FileLevels:
-    """Return the levels for comparing the files of two releases."""
-    return FileLevels(files_level(reader, old), files_level(reader, new), state_level(reader))
-
-
 def end_exemption(tx: Transaction, number: int) -> None:
     """Record the number of a new release, if it is the first at its level."""
     for level, key in _KEYS.items():
-        if state_level(tx) >= level and EXEMPTION.get(tx, key) is None:
+        if level <= state_level(tx) < _UNUSED_LEVEL and EXEMPTION.get(tx, key) is None:
             EXEMPTION.put(tx, Exemption(number), key)

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -11,7 +10,6 @@ import pytest
 from support.access.guarded import Guarded, guarded_agent
 from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states, stops
 from support.timing.waiting import until
-from support.upgrades.open_upgrade import founded_at
 
 SPRING = {"application.yml": "db: old", "web.yml": "port: 1", "mail.yml": "host: m"}
 FOLDERS = {
@@ -447,14 +445,6 @@ async def token_with(agent: Guarded, rules: dict[str, str]) -> str:
     return (await agent.issue(*texts)).secret
 
 
-@pytest.fixture
-def at_level_5() -> Iterator[None]:
-    """The last feature level at which Spring's files of settings are served by name."""
-    with founded_at(5):
-        yield
-
-
-@pytest.mark.usefixtures("at_level_5")
 @pytest.mark.parametrize(
     ("denied", "app", "profile", "file"),
     [
@@ -477,7 +467,7 @@ async def test_a_deny_rule_covers_a_file_under_both_names(
         assert "of-" not in answer.text
 
     await assert_hidden(f"GET appconfig/{app}?profile={profile}")
-    await assert_hidden(f"GET appconfig/{app}?profile={profile}&file={file}")
+    assert await agent.status(f"GET appconfig/{app}?profile={profile}&file={file}", token) == 403
     await assert_hidden(f"GET kv/_appconfig/{app}/{profile}/-/config.yaml?raw")
     await assert_hidden(f"GET release/info/1?app={app}")
     await assert_hidden(f"GET release/diff/1?app={app}")

@@ -3,22 +3,19 @@
 import base64
 import sys
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager
 from importlib import import_module
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
-from unittest.mock import patch
 
 import pytest
 
 from registry.errors import InvalidInput, NotFound
 from registry.hooks import PluginContext, hookimpl
 from registry.plugin_api import Api, Rule
-from registry.state.level import state_level
-from registry.storage.store import Reader
 from support.access.configured import after, get
 from support.access.guarded import ROOT, Guarded, guarded_agent
-from support.inputs.release_api import APPLY, PLAN, apply, read, rollback, setting, states
+from support.inputs.release_api import PLAN, apply, states
 from support.timing.waiting import until
 from support.upgrades.open_upgrade import founded_at
 
@@ -221,41 +218,13 @@ async def test_springs_files_of_settings_are_not_served_by_name(routes: Routes) 
     assert await outlook(routes.agent, SPRING | {"web-db.yml": "a: 2"}) == (True, True)
 
 
-async def test_springs_files_of_level_5_stay_readable_until_the_next_release() -> None:
+async def test_files_of_settings_from_a_lower_level_are_not_served_by_name_either() -> None:
     with founded_at(5):
         async with serving() as routes:
-            agent = routes.agent
-            await serve_now(agent, SPRING | {"web-db.yml": "a: 1  # before the finish"})
-            await follow(agent)
-            await serve_now(agent, SPRING)
-            found = await routes.file("web-db.yml")
-            assert (found.text, "-out" in found.warning) == ("a: 1", True)
-            await agent.ok("PUT operator/finish-upgrade?force")
-            assert await routes.file("web-db.yml") == found
-            assert (await routes.file("web-db.yml", "dev")).status == 422
-
-            files = SPRING | HIDDEN_VALUE
-            assert await outlook(agent, files) == (True, True)
-            assert "web-db.yml" in str((await agent.ok(PLAN, body={"Files": files}))["Warnings"])
-            await serve_now(agent, files)
-            assert (await routes.file("web-db.yml")).status == 422
-            await agent.ok(APPLY, body=rollback())
-            assert await routes.file("web-db.yml") == found
-
-
-async def test_a_plan_says_once_that_unknown_applications_lose_springs_files() -> None:
-    with founded_at(5):
-        async with serving() as routes:
-
-            async def release(value: int) -> tuple[bool, int]:
-                made = await apply(routes.agent, {"application.yml": f"a: {value}"})
-                found = await routes.file("application.yml")
-                return "by name" in str(made["Warnings"]), found.status
-
-            assert [await release(each) for each in (1, 2)] == [(False, 200)] * 2
+            await serve_now(routes.agent, SPRING)
+            assert (await routes.file("application.yml")).status == 422
             await routes.agent.ok("PUT operator/finish-upgrade?force")
-            outcomes = [await release(each) for each in (2, 3, 4)]
-            assert outcomes == [(False, 200), (True, 422), (False, 422)]
+            assert (await routes.file("application.yml")).status == 422
 
 
 ENV = {
@@ -294,27 +263,6 @@ async def test_two_spring_applications_can_each_add_their_line(routes: Routes) -
         assert (await get(routes.agent, f"{app}?file=log4j2.yml")).text == files["log4j2.yml"]
 
 
-async def test_selected_files_of_level_4_stay_readable_until_the_next_release() -> None:
-    with founded_at(4):
-        async with serving() as routes:
-            agent = routes.agent
-            await serve_now(agent, ENV)
-            await follow(agent)
-            await agent.ok("PUT operator/finish-upgrade?force")
-            await serve_now(agent, files := ENV | {"other/default.yaml": "a: 1"})
-            found = await routes.file("prod.env")
-            assert (found.status, "-out" in found.warning) == (200, True)
-            assert (await routes.file("dev.env")).status == 422
-
-            files |= SAME_VALUES
-            assert await outlook(agent, files) == (True, True)
-            assert "web/prod.env" in str((await agent.ok(PLAN, body={"Files": files}))["Warnings"])
-            await serve_now(agent, files)
-            assert (await routes.file("prod.env")).status == 422
-            await agent.ok(APPLY, body=rollback())
-            assert await routes.file("prod.env") == found
-
-
 async def test_watches_and_commands_get_the_refusal(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -330,117 +278,6 @@ async def test_watches_and_commands_get_the_refusal(
         target = f"-file=prometheus.yml={tmp_path / 'out'}"
         assert await agent.run_command(ROOT, "appconfig render", "web", "-profile=prod", target)
         assert LINE in capsys.readouterr().err
-
-
-@contextmanager
-def releases_of_level_3() -> Iterator[None]:
-    """Until the finish, releases leave no row about their level, like those of version 0.11."""
-
-    def level(reader: Reader) -> int:
-        return 3 if state_level(reader) == 4 else state_level(reader)
-
-    with founded_at(4), patch("registry.features.appconfig.store.exemption.state_level", level):
-        yield
-
-
-async def test_files_from_before_the_upgrade_stay_readable_with_a_warning() -> None:
-    files = FILES | {"registry.yaml": APPROVAL}
-    with releases_of_level_3():
-        async with serving() as routes:
-            agent = routes.agent
-
-            async def assert_readable() -> None:
-                found = await routes.file("prometheus.yml")
-                assert found[:2] == (200, "scrape: 1")
-                assert found.warning.endswith(LINE)
-                assert (await routes.file("prod.yaml")).warning
-
-            await serve_now(agent, files)
-            await follow(agent)
-            await assert_readable()
-            assert await outlook(agent, files | {"web/dev.yaml": "a: 3"}) == (False, False)
-            await agent.ok("PUT operator/finish-upgrade?force")
-            await assert_readable()
-            assert not (await agent.ok(PLAN, body={"Files": files}))["Applications"]
-            await serve_now(agent, files := files | {"other/default.yaml": "a: 1"})
-            made = await agent.ok(APPLY, body=setting("a", "9", Profile="dev"))
-            assert states(made) == {"web": "applied"}
-            await assert_readable()
-
-            # New files take the file away from the reader, and that counts.
-            files |= {OWN: "scrap: 1"}
-            assert await outlook(agent, files) == (True, True)
-            assert "format: whole" in str((await agent.ok(PLAN, body={"Files": files}))["Warnings"])
-            await serve_now(agent, files)
-            assert (await routes.file("prometheus.yml")).status == 422
-            assert await outlook(agent, files | {"web/dev.yaml": "a: 3"}) == (False, False)
-            back = await agent.ok(APPLY, body=rollback())
-            assert states(back) == {"web": "applied"}
-            await assert_readable()
-
-
-async def test_a_canary_is_the_first_to_lose_a_file() -> None:
-    with releases_of_level_3():
-        async with serving() as routes:
-            agent = routes.agent
-            await serve_now(agent, FILES)
-            await follow(agent)
-            await agent.ok("PUT operator/finish-upgrade?force")
-            await apply(agent, FILES | {OWN: "scrap: 1"}, Rollout={"Timeout": "24h"})
-            await agent.until("release/rollout/web", lambda it: it["Taken"])
-            target = "web?profile=prod&file=prometheus.yml&report=false"
-            assert (await get(agent, f"{target}&instance=web&node=n1")).status_code == 422
-            assert (await get(agent, target)).text == "scrape: 1"
-
-
-async def test_a_rollback_undoes_only_the_release_that_took_a_file_away() -> None:
-    with releases_of_level_3():
-        async with serving() as routes:
-            agent = routes.agent
-            await serve_now(agent, FILES | {"web/prod.yaml": "a: 0"})
-            await serve_now(agent, FILES)
-            await follow(agent)
-            await agent.ok("PUT operator/finish-upgrade?force")
-            for value in "12":  # the second changes nothing for prod
-                await serve_now(agent, FILES | {"web/dev.yaml": f"a: {value}"})
-            await agent.ok(APPLY, body=rollback())
-            assert (await routes.file("prometheus.yml")).status == 200
-            assert await read(agent, "web", "prod") == {"a": 2}
-
-
-@pytest.mark.parametrize(
-    ("earlier", "later", "state"),
-    [
-        ({OWN: "scrap: 1"}, {}, "waiting"),
-        ({OWN: "scrap: 1"}, {"web/dev.yaml": "a: 1"}, "waiting"),
-        ({"web/prod.yaml": "a: 2  # why"}, {}, "waiting"),
-    ],
-)
-async def test_going_back_to_another_text_of_an_old_file_needs_approval(
-    earlier: dict[str, str], later: dict[str, str], state: str
-) -> None:
-    files = FILES | {"registry.yaml": APPROVAL}
-    with releases_of_level_3():
-        async with serving() as (agent, _):
-            for edit in earlier, {"web/prod.yaml": "a: 0"}, {}:
-                await serve_now(agent, files | edit)
-            await agent.ok("PUT operator/finish-upgrade?force")
-            await serve_now(agent, files | later)
-            assert states(await agent.ok(APPLY, body=rollback(to=1))) == {"web": state}
-
-
-@pytest.mark.parametrize("is_finished", [False, True])
-async def test_a_rollout_starts_again_if_its_instances_lose_a_file(is_finished: bool) -> None:
-    files = FILES | {"web/prod.yaml": "a: 3"}
-    with releases_of_level_3():
-        async with serving() as (agent, _):
-            await serve_now(agent, FILES)
-            await follow(agent)
-            await apply(agent, files, Rollout={"Timeout": "24h"})
-            if is_finished:
-                await agent.ok("PUT operator/finish-upgrade?force")
-            made = await apply(agent, files | {"web/dev.yaml": "a: 1"})
-            assert ("at the same step" in str(made["Warnings"])) != is_finished
 
 
 # Generated changes

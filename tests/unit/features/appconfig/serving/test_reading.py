@@ -20,7 +20,6 @@ from registry.server.reading.cache_validator import CacheValidator
 from support.access.configured import after, client_of, get, override, release
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.timing.waiting import until
-from support.upgrades.open_upgrade import founded_at
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -214,17 +213,6 @@ async def test_a_file_is_served_whole_and_never_as_a_page(
         await until(lambda: waits)
         await release(agent, WEB | {"web/page.html": "new"})
     assert waiting.result().text == "new"
-
-
-async def test_an_old_file_with_values_does_not_show_another_profile() -> None:
-    text = "a: 1\n---\nspring.config.activate.on-profile: prod\na: hunter2\n"
-    with founded_at(5):  # the last level that serves Spring's files of settings by name
-        async with guarded_agent() as agent:
-            await release(agent, {"registry.yaml": "layout: spring", "orders.yml": text})
-            token = await agent.token(key=":read config/orders/profile/prod/:deny")
-            assert (await get(agent, "orders?file=orders.yml")).text == text
-            assert (await get(agent, "orders?file=orders.yml", token)).status_code == 403
-            assert (await get(agent, "orders", token)).json()["a"] == 1
 
 
 # Secrets
