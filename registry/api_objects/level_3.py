@@ -1,4 +1,4 @@
-"""Reads the config server's rows from feature level 3 (version 0.11), which outlive an upgrade.
+"""The config server's rows up to feature level 3 (version 0.11), which outlive an upgrade.
 
 Level 3 had no fields for these facts, and kept them in its sentences. This is the only module that
 looks into a sentence. `apply` depends on these texts: never change them.
@@ -45,7 +45,11 @@ _UNCHECKED_ADVICE: Final = re.compile(
 
 
 def text_of(reason: Reason, app: str) -> str:
-    """Return the text that a state without the fields stores for the reason of a first release."""
+    """Return the text that level 3 stores for a reason."""
+    if reason.cause == "rolled-back":
+        return reason.detail or _ROLLED_BACK
+    if reason.cause == "already-served":
+        return _ALREADY_SERVED
     texts = (text for text, cause in _CAUSES.items() if cause == reason.cause)
     return next(texts, reason.text(app))
 

@@ -196,7 +196,9 @@ def build_server(
     )
     rpc.serve(endpoint.handlers())
 
-    housekeeping = Housekeeping(machine, state.propose, core.levels, core.clock)
+    housekeeping = Housekeeping(
+        machine, state.propose, core.levels, core.proposer.reach_writing_level, core.clock
+    )
     of_plugins = PluginLeaderTasks(state, host.plugins)
     leader = LeaderTasks(
         core.driver,

@@ -214,16 +214,19 @@ class Housekeeping:
         machine: StateMachine,
         propose: WriteCommand,
         levels: FeatureLevels,
+        reach_writing_level: Task,
         clock: LeaderClock,
     ) -> None:
         self._machine = machine
         self._propose = propose
         self._levels = levels
+        self._reach_writing_level = reach_writing_level
         self._clock = clock
 
     async def begin(self) -> None:
         """Give a new cluster its feature level, and the id that keeps other clusters out."""
         await self._clock.now_ms()  # a leader with a wrong clock must start no task
+        await self._reach_writing_level()
         await self._establish_level()  # first, because a cluster with an id is no longer new
         if not cluster_identity(self._machine.reader).id:
             await self._propose(CreateIdentity())

@@ -28,7 +28,7 @@ from registry.state.backup.restore import (
 )
 from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Refused, WriteCommand
-from registry.state.level import OLD_SNAPSHOT
+from registry.state.level import RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine
 from registry.state.topics import ALL
 from registry.values.fields.levels import Need
@@ -55,6 +55,10 @@ async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
 #: A restore is dropped if its next piece does not arrive within this time.
 ABANDONED_S: Final = 600.0
 
+#: Commands can follow a restore before the leader has raised the level again. Levels 5 and 6 lack
+#: the rules by which they are then applied.
+_OLD_RULES = Need(7, "a snapshot from before version 0.12")
+
 
 async def prepare_restore(
     machine: StateMachine,
@@ -76,8 +80,9 @@ async def prepare_restore(
         await in_background(read_all, is_urgent=True)
     except (BadRow, BadDump) as error:
         return Refused(f"the snapshot cannot be restored: {error}", "bad-request")
-    if rows.is_too_old:
-        return Refused(f"the snapshot cannot be restored: {OLD_SNAPSHOT}", "bad-request")
+    if rows.has_old_level:
+        # As for a rise of the level, the servers' versions count, so the upgrade may be open.
+        await require_level(RaiseLevel(to=_OLD_RULES.level), _OLD_RULES)
     await require_level(command, rows.need)
     logger.info("prepared a restore: seconds=%.1f", time.monotonic() - began)
     return msgspec.structs.replace(command, highest_index=rows.highest_index)

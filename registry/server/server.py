@@ -17,7 +17,6 @@ from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
 from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.reconcile import Reconciler
-from registry.server.cluster.unfinished_upgrade import refuse_unfinished_upgrade
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
@@ -94,7 +93,6 @@ class Server:
             await self.left_out.may_run.wait()
             for task in self.tasks:
                 group.create_task(task())
-            await refuse_unfinished_upgrade(self.machine, self.driver, self.peers, self.read)
 
     def member_changed(self, member: Member) -> None:
         """A gossip member has changed. REAPED means that the pool has forgotten it. Never waits."""

@@ -16,7 +16,7 @@ exceeds its own.
 
 from typing import Final, override
 
-from registry.errors import FINISH_COMMAND, OtherFormat
+from registry.errors import OtherFormat
 from registry.state.acl.declarations import needs, servers_only
 from registry.state.base import Command, Event, Transaction
 from registry.state.tables import PlainRows, index_row, u64_row
@@ -29,24 +29,9 @@ from registry.values.fields.levels import Need, need_of
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
 FEATURE_LEVEL: Final = 7
 
-#: The oldest level whose rules this version has. A server refuses the clusters, log entries and
-#: snapshots of lower levels. It still reads the rows that they have left in the state.
-OLDEST_LEVEL: Final = 4
-UNFINISHED_UPGRADE: Final = (
-    "this cluster has not finished its upgrade to 0.12, so this version cannot run in it: run "
-    f"0.12 on all servers, then {FINISH_COMMAND}, and then upgrade again"
-)
-_OLD_ENTRY: Final = (
-    "is from before the finish of the upgrade to 0.12, so this version cannot apply it: run 0.12 "
-    f"on this server until it has caught up, and {FINISH_COMMAND} if that upgrade is still open. "
-    "If this server is new, it can take a snapshot instead: restart the other servers one by one "
-    "with raft_snapshot_threshold = 1 and raft_trailing_logs = 1, wait until they log "
-    '"compacted the log", and start this server with an empty data directory'
-)
-OLD_SNAPSHOT: Final = (
-    f"its feature level is below {OLDEST_LEVEL}: restore it on a separate server of version 0.12, "
-    f"run {FINISH_COMMAND} there, and save a new snapshot"
-)
+#: The lowest level at which this version writes: a leader first raises an older state to it. So
+#: only `apply` and the readers of rows have cases for lower levels, and they keep them for good.
+WRITING_LEVEL: Final = 4
 
 _TABLE = STATE + encode_parts("feature-level")
 LEVEL_KEY = _TABLE + b"state"
@@ -66,10 +51,6 @@ def announced_level() -> int:
 def state_level(reader: Reader) -> int:
     raw = reader.get(LEVEL_KEY)
     return 1 if raw is None else decode_u64(raw)
-
-
-def has_oldest_level(reader: Reader) -> bool:
-    return state_level(reader) >= OLDEST_LEVEL
 
 
 def _reached_key(level: int) -> bytes:
@@ -140,14 +121,6 @@ class FinishUpgrade(RaiseLevel, tag="finish-upgrade", frozen=True, kw_only=True)
         if (after := state_level(tx)) > before:
             tx.events.append(Event("upgrade", "finished", name=f"feature level {after}"))
         return True
-
-
-def validate_entry_level(reader: Reader, command: Command, log_index: int) -> None:
-    """Raise `OtherFormat` if the command must be applied by rules from below `OLDEST_LEVEL`."""
-    level = max(state_level(reader), command.to if isinstance(command, RaiseLevel) else 1)
-    # A new cluster and restored data of Consul have level 1 until the leader raises it.
-    if 1 < level < OLDEST_LEVEL:
-        raise OtherFormat(f"log entry {log_index} {_OLD_ENTRY}")
 
 
 def needed_level(command: Command) -> Need:

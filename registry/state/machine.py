@@ -254,7 +254,6 @@ class StateMachine:
         self._indexes = last_indexes(store)
         self.freeze = freeze.freeze_of(store)
         self._decoded: dict[bytes, Any] = {}  # carries `Transaction.decoded` across batches
-        self._has_oldest_level = level.has_oldest_level(store)  # saves a read for each command
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
         #: The change journal for change sinks. None while there are no sinks.
@@ -303,9 +302,8 @@ class StateMachine:
         digest request splits. Topics are published after the write. The changes are durable after
         the store's next `sync`.
 
-        Raises `CannotApply` for a command that this version does not know, `OtherFormat` for a
-        command from below `OLDEST_LEVEL`, and `StorageError` if the store fails. Then nothing of
-        the batch is applied, and the server must stop.
+        Raises `CannotApply` for a command that this version does not know, and `StorageError` if
+        the store fails. Then nothing of the batch is applied, and the server must stop.
         """
         results: list[Any] = []
         try:
@@ -360,8 +358,6 @@ class StateMachine:
             return SKIPPED
         try:
             command = SCHEMA.command_decoder.decode(entry.data)
-            if not self._has_oldest_level:
-                level.validate_entry_level(tx, command, entry.index)
             if self.freeze.is_on and type(command) is not freeze.SetFreeze:
                 return freeze.FROZEN
             tx.now_ms = command.now_ms
@@ -408,7 +404,6 @@ class StateMachine:
         self._decoded = tx.decoded
         if self.journal is not None:
             self.journal.batch_written()
-        self._has_oldest_level = self._has_oldest_level or level.has_oldest_level(self._store)
         if tx.touched:
             self._publish(frozenset(tx.touched))
 
@@ -506,15 +501,6 @@ class StateMachine:
         """
         return max(self._level_before_restore, level.state_level(self.reader))
 
-    @property
-    def lacks_oldest_level(self) -> bool:
-        """Whether the cluster's level is too low for this version, as far as this server knows.
-
-        A new cluster gets its level before its id, so a state without an id never lacks it.
-        """
-        is_low = self.cluster_level < level.OLDEST_LEVEL
-        return is_low and bool(cluster.cluster_identity(self.reader).id)
-
     def _switch(self, entry: LogEntry, command: SwitchState) -> Refused | None:
         self._level_before_restore = self.cluster_level
         note = Batch()
@@ -535,7 +521,6 @@ class StateMachine:
         self._indexes = last_indexes(self._store)
         self.freeze = freeze.freeze_of(self._store)
         self._decoded = {}
-        self._has_oldest_level = level.has_oldest_level(self._store)
         self.generation += 1
         if self.journal is not None:
             self.journal.state_replaced(self.index)

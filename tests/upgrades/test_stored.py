@@ -13,13 +13,12 @@ from registry.features.appconfig.store.commits import Commit
 from registry.raft.shell.disk import DiskLog
 from registry.state.backup.dump import STATE_STOP
 from registry.state.indexes import APPLIED
-from registry.state.level import FEATURE_LEVEL, OLDEST_LEVEL, RaiseLevel
+from registry.state.level import FEATURE_LEVEL, WRITING_LEVEL, RaiseLevel
 from registry.storage.keys import STATE, decode_u64
 from registry.storage.rocks import RocksStore
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.state import Replica
 from support.invariants import assert_state
-from support.upgrades.open_upgrade import accepting_level
 from support.upgrades.stored import (
     DIRECTORY,
     RUNNING_ROLLOUT,
@@ -31,8 +30,6 @@ from support.upgrades.stored import (
 )
 
 VERSIONS = recorded_in(DIRECTORY)
-#: The logs and snapshots of the other versions are refused, but their rows outlive an upgrade.
-ACCEPTED = [name for name, each in VERSIONS.items() if each.level >= OLDEST_LEVEL]
 NEWEST = max(VERSIONS.values(), key=lambda each: each.level)
 NEXT_LEVEL = FEATURE_LEVEL + 1
 
@@ -41,8 +38,11 @@ NEXT_LEVEL = FEATURE_LEVEL + 1
 def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFixture) -> None:
     stored = VERSIONS[name]
     stored.write_directory(tmp_path / "data")
-    with accepting_level(stored.level), server_in(tmp_path) as agent:
+    with server_in(tmp_path) as agent:
         client = agent.client
+        client.kv_put("new", b"1")
+        assert level_of_state(client) == max(stored.level, WRITING_LEVEL)
+        assert answers_now(client, stored.answers) == stored.answers
         client.put("/v1/operator/finish-upgrade?force")  # this rewrites no record
         assert answers_now(client, stored.answers) == stored.answers
         # This needs the rows that no answer shows: from a node to its sessions, and to their locks.
@@ -55,13 +55,13 @@ def test_a_data_directory(tmp_path: Path, name: str, caplog: pytest.LogCaptureFi
 @pytest.mark.parametrize("name", VERSIONS)
 def test_a_stored_rollout_can_be_promoted(tmp_path: Path, name: str) -> None:
     VERSIONS[name].write_directory(tmp_path / "data")
-    with accepting_level(VERSIONS[name].level), server_in(tmp_path) as agent:
+    with server_in(tmp_path) as agent:
         agent.client.put("/v1/operator/finish-upgrade?force")
         agent.client.put("/v1/release/promote/cart")
         assert agent.client.get("/v1/appconfig/cart").json() == {"pool": 2}
 
 
-@pytest.mark.parametrize("name", ACCEPTED)
+@pytest.mark.parametrize("name", VERSIONS)
 def test_old_commands_keep_their_meaning(tmp_path: Path, name: str) -> None:
     """The recorded log gives the recorded rows. A new behaviour without a level fails here."""
     VERSIONS[name].write_directory(tmp_path / "data")
@@ -88,7 +88,7 @@ def test_a_first_release_that_meets_no_level_is_stored_as_by_0_12(tmp_path: Path
     assert tables == [b"sconfig-rollouts", b"stimeline"]
 
 
-@pytest.mark.parametrize("level", [1, OLDEST_LEVEL])
+@pytest.mark.parametrize("level", [1, WRITING_LEVEL])
 def test_a_commit_that_meets_no_level_notes_no_hidden_value_as_in_0_12(level: int) -> None:
     replica = Replica()
     commit = Commit(repository="shop", id="1")
@@ -97,7 +97,7 @@ def test_a_commit_that_meets_no_level_notes_no_hidden_value_as_in_0_12(level: in
     assert any(b"overridden" in raw for _, raw in rows) == (level > 1)
 
 
-@pytest.mark.parametrize("name", ACCEPTED)
+@pytest.mark.parametrize("name", VERSIONS)
 def test_a_snapshot(tmp_path: Path, name: str) -> None:
     stored = VERSIONS[name]
     replicated = {path: old for path, old in stored.answers.items() if "agent/" not in path}

@@ -61,7 +61,6 @@ from registry.server.build import build_server
 from registry.server.change_feed import RowView
 from registry.server.cluster.left_out import validate_not_left_out
 from registry.server.cluster.recovery import recover_from_file
-from registry.server.cluster.unfinished_upgrade import validate_single_server
 from registry.server.consensus import log_status
 from registry.server.damage import diagnose, store_error
 from registry.server.extensions import server_hook
@@ -354,7 +353,6 @@ def _open_state(
     validate_state_level(store, f"data directory {data_dir}")
     skipped = read_skipped(data_dir / "raft") if data_dir else ()
     machine = StateMachine(store, skipped=skipped, report=log_failure)
-    validate_single_server(store, machine, node_id)
     if data_dir is None:
         return machine, False
     is_recovered = recover_from_file(data_dir / "raft", store, machine, node_id)

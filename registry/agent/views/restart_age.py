@@ -15,7 +15,7 @@ from typing import Final
 
 from registry.agent.views.stored import AGE_S_MAX, CLOCK_STEP_S
 from registry.agent.views.view import AGE_S_MIN
-from registry.errors import CannotApply, Corrupt, OtherFormat
+from registry.errors import CannotApply, Corrupt
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background
 from registry.server.consensus import ClusterConsensus
@@ -51,7 +51,7 @@ class RestartAge:
             age_s = time.time() - self._last_command_ms() / 1000
             if -CLOCK_STEP_S <= age_s <= AGE_S_MAX and not await self._may_lack_revocation():
                 self._at_s = time.monotonic() - age_s
-        except CannotApply, Corrupt, OtherFormat:
+        except CannotApply, Corrupt:
             pass  # an unreadable entry: Raft reports it when it needs the entry
 
     def _last_command_ms(self) -> int:

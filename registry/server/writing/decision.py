@@ -14,8 +14,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     #: An operator has frozen the servers, and the command does not change the freeze.
     is_frozen: bool
-    #: The cluster is not yet known to have `OLDEST_LEVEL`.
-    may_lack_oldest_level: bool
+    #: The cluster is not yet known to have `WRITING_LEVEL`.
+    may_lack_writing_level: bool
     #: The command, or a field that it sets, was introduced after the first feature level.
     needs_level: bool
     #: The command changes more records of a node than one log entry should.
@@ -24,7 +24,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 class Step(enum.Enum):
     REFUSE_AS_FROZEN = enum.auto()  # `apply` would too, but clients' retries would fill the log
-    CHECK_OLDEST_LEVEL = enum.auto()
+    REACH_WRITING_LEVEL = enum.auto()
     CHECK_NEEDED_LEVEL = enum.auto()
     PROPOSE_PARTS = enum.auto()
 
@@ -34,8 +34,8 @@ def decide(facts: Facts) -> list[Step]:
     if facts.is_frozen:
         return [Step.REFUSE_AS_FROZEN]
     steps = []
-    if facts.may_lack_oldest_level:
-        steps.append(Step.CHECK_OLDEST_LEVEL)
+    if facts.may_lack_writing_level:
+        steps.append(Step.REACH_WRITING_LEVEL)
     if facts.needs_level:
         steps.append(Step.CHECK_NEEDED_LEVEL)
     if facts.is_large:

@@ -1,8 +1,9 @@
 """Keeps a command out of the log until the state and all servers have its feature level."""
 
 import asyncio
+import logging
 
-from registry.errors import ServerTooOld, UpgradeOpen
+from registry.errors import NoLeader, ServerTooOld, UpgradeOpen
 from registry.raft.messages import Configuration
 from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.consensus import ClusterConsensus
@@ -10,12 +11,14 @@ from registry.server.peers.members import Members, validate_level
 from registry.server.peers.peers import Peers
 from registry.state.base import Command, WriteCommand
 from registry.state.cluster import cluster_identity
-from registry.state.level import RaiseLevel, state_level
+from registry.state.level import WRITING_LEVEL, RaiseLevel, state_level
 from registry.state.machine import StateMachine
 from registry.values.fields.levels import Need
 from registry.values.members import Member
 
-#: How long the leader of a new cluster waits for a server that gossip does not know yet.
+logger = logging.getLogger("registry.server.leader")
+
+#: How long the leader waits for a server that it asks for its level.
 _CONNECT_S = 1.0
 
 
@@ -38,6 +41,8 @@ class FeatureLevels:
         #: A feature level that all servers of a configuration have. Finding it reads the tags of
         #: all members, so it is cached until a server changes.
         self._level_found: tuple[int, Configuration] | None = None
+        #: Whether the cluster is known to have `WRITING_LEVEL`. Its level never falls.
+        self.has_writing_level = False
         members.server_changes.subscribe(self._forget)
 
     def _forget(self, member: Member) -> None:
@@ -46,6 +51,39 @@ class FeatureLevels:
     @property
     def _is_new(self) -> bool:
         return not cluster_identity(self._machine.reader).id
+
+    @property
+    def _is_old(self) -> bool:
+        """A new cluster gets its level before its id, so a state without an id is never old."""
+        return self._machine.cluster_level < WRITING_LEVEL and not self._is_new
+
+    async def reach_writing_level(self, submit: WriteCommand) -> None:
+        """Raise an older cluster to `WRITING_LEVEL`. `submit` proposes without checking levels.
+
+        Raises `NoLeader` while a server of an older version runs, which the new level would stop.
+        A server that is down does not count, because it may be lost for good.
+        """
+        if self.has_writing_level or not self._consensus.is_leader:
+            return
+        if self._is_old:
+            await self._consensus.read_barrier(consistent=False)  # a new leader may be behind
+        if self._is_old:
+            await self._validate_running_servers()
+            await submit(RaiseLevel(to=WRITING_LEVEL))
+            text = "raised the feature level, so versions before 0.12 cannot run here: level=%d"
+            logger.warning(text, WRITING_LEVEL)
+        self.has_writing_level = self._machine.cluster_level >= WRITING_LEVEL
+
+    async def _validate_running_servers(self) -> None:
+        ids = [it.id for it in self._consensus.configuration.servers if it.id != self._own.node_id]
+        levels = await asyncio.gather(*(self._peers.level_of(it, _CONNECT_S) for it in ids))
+        found = zip(ids, levels, strict=True)
+        if old := [it for it, level in found if level is not None and level < WRITING_LEVEL]:
+            names = ", ".join(sorted(map(self._consensus.name_of, old)))
+            raise NoLeader(
+                f"a version before 0.12 still runs on {names}; stop it, and start this version "
+                "there"
+            )
 
     async def establish(self, propose: WriteCommand) -> None:
         """Store the level that the cluster has without an upgrade, if the state lacks it.

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
 from typing import Any, Final
 
-from registry.errors import NoLeader, ServersFrozen
+from registry.errors import ServersFrozen
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.clocks import LeaderClock
 from registry.server.consensus import Consensus
@@ -28,7 +28,7 @@ from registry.state.base import (
 )
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.freeze import FROZEN, SetFreeze
-from registry.state.level import OLDEST_LEVEL, UNFINISHED_UPGRADE, needed_level
+from registry.state.level import needed_level
 from registry.state.limits import (
     USUAL_ENTRY_BYTES,
     validate_node_work,
@@ -61,7 +61,6 @@ class Proposer:
         self._machine = machine
         self._levels = levels
         self._clock = clock
-        self._has_oldest_level = False
         #: Clients may fill three quarters of the proposal queue. The rest is for the leader's own
         #: commands.
         self._budget = CallBudget(scale=3, is_patient=True)
@@ -90,12 +89,21 @@ class Proposer:
             match step:
                 case Step.REFUSE_AS_FROZEN:
                     raise ServersFrozen()
-                case Step.CHECK_OLDEST_LEVEL:
-                    await self._validate_oldest_level()
+                case Step.REACH_WRITING_LEVEL:
+                    await self.reach_writing_level()
                 case Step.CHECK_NEEDED_LEVEL:
                     await self.require_level(command, need)
                 case Step.PROPOSE_PARTS:
                     await self._propose_parts(command, checked)
+        result = await self._stamp_and_submit(command, checked)
+        has_written.set(True)
+        if command.timer:
+            self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
+        return result
+
+    async def _stamp_and_submit[T](
+        self, command: Command[T], checked: set[str] | None = None
+    ) -> T | Refused:
         stamped = command.stamped(await self._clock.now_ms())
         data = self._encode(stamped, checked)
         weight = _weight(command)
@@ -103,15 +111,12 @@ class Proposer:
         result = await self._budget.run(len(data), submit, kind=type(command), weight=weight)
         if result is FROZEN:
             raise ServersFrozen()
-        has_written.set(True)
-        if command.timer:
-            self._timer(command.timer).add((time.perf_counter() - began_s) * 1000)
         return result
 
     def _facts(self, command: Command, need: Need) -> Facts:
         return Facts(
             is_frozen=self._machine.freeze.is_on and type(command) is not SetFreeze,
-            may_lack_oldest_level=not self._has_oldest_level,
+            may_lack_writing_level=not self._levels.has_writing_level,
             needs_level=need.level > 1,
             is_large=isinstance(command, _NODE_COMMANDS)
             and self._consensus.is_leader
@@ -124,16 +129,14 @@ class Proposer:
         self._encode(command.stamped(await self._clock.now_ms()), checked)
         await propose_in_groups(command, self._machine, self.propose)
 
-    async def _validate_oldest_level(self) -> None:
-        """Write nothing in a cluster that this server is about to refuse. Raises `NoLeader`."""
-        if self._machine.lacks_oldest_level:
-            await self._consensus.read_barrier(consistent=False)  # a new leader may be behind
-            if self._machine.lacks_oldest_level:
-                raise NoLeader(UNFINISHED_UPGRADE)
-        self._has_oldest_level = self._machine.cluster_level >= OLDEST_LEVEL
+    async def reach_writing_level(self) -> None:
+        """Raise the level of an old cluster. Raises `NoLeader` while an old server runs."""
+        if not self._machine.freeze.is_on:  # the command that ends a freeze must get through
+            await self._levels.reach_writing_level(self._stamp_and_submit)
 
     async def require_level(self, command: Command, need: Need) -> None:
         """Raise `ServerTooOld` unless the cluster has the feature level that a command needs."""
+        await self.reach_writing_level()
         await self._levels.require_level(command, need, self.propose)
 
     def finish(self, write: Write) -> Awaitable[Any]:

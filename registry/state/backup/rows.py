@@ -15,7 +15,7 @@ from registry.state.backup.dump import Pair
 from registry.state.cluster import IDENTITY_KEY
 from registry.state.data_loss import LOSS_KEY
 from registry.state.indexes import APPLIED, INDEXES_KEY, decode_indexes
-from registry.state.level import LEVEL_KEY, OLDEST_LEVEL
+from registry.state.level import LEVEL_KEY, WRITING_LEVEL
 from registry.state.schema import declared_in
 from registry.state.tables import PlainRows, ReadRow, Table, validate_index
 from registry.storage.keys import STATE, decode_u64
@@ -51,15 +51,15 @@ class RowReader:
             self._tables[table.prefix] = partial(self._read_record, table)
 
     @property
-    def is_too_old(self) -> bool:
-        """Whether the rows are below `OLDEST_LEVEL`.
+    def has_old_level(self) -> bool:
+        """Whether the rows are from a version below `WRITING_LEVEL`.
 
         Consul's data has no level and no identity. A restore gives it the identity at once, and the
         level a moment later, so a snapshot can be saved in between.
         """
         if self._level == 1 and self._was_restored:
             return False
-        return self._has_identity and self._level < OLDEST_LEVEL
+        return self._has_identity and self._level < WRITING_LEVEL
 
     def validate_rows(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
         """Validate each (key, value) pair and yield it. Raises `BadRow` at the first bad one."""

@@ -14,7 +14,7 @@ _EARLIER: Final = (
     "belongs to an earlier build, which this version cannot continue. With that build, run "
     "`registry snapshot save -consul-version=1.22.0 FILE`, and `registry release export` for each "
     "application. Then start this version with empty data directories, restore the snapshot, and "
-    "apply the exported files. The changelog of 0.12.0 has the steps"
+    'apply the exported files. The steps are in upgrade.md, under "From a build before 0.9.0"'
 )
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from registry.state.level import OLDEST_LEVEL
+from registry.state.level import WRITING_LEVEL
 from simulation.cluster.cluster import Cluster
 from simulation.faults import links, processes
 from simulation.world.substitutes import PRETENDED_LEVEL
@@ -58,7 +58,7 @@ async def broken_start(cluster: Cluster) -> None:
 async def old_start(cluster: Cluster) -> None:
     """Some servers begin at a lower feature level, until `members.rolling_upgrade` lifts them."""
     for server in cluster.servers:
-        server.installed_level = cluster.rng.randint(OLDEST_LEVEL, PRETENDED_LEVEL)
+        server.installed_level = cluster.rng.randint(WRITING_LEVEL, PRETENDED_LEVEL)
     await plain_start(cluster)
 
 

@@ -298,7 +298,7 @@ CAMPAIGNS = {
     "upgrade": Campaign(
         "from the previous version, from pip to the archive, to a next one, and back, under load",
         _tests(
-            "tests/upgrades/test_rolling.py tests/upgrades/test_unfinished_upgrade.py "
+            "tests/upgrades/test_rolling.py tests/upgrades/test_old_clusters.py "
             "-s -rs --timeout=1800"
         ),
     ),

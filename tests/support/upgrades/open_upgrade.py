@@ -10,16 +10,11 @@ from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, guarded_agent
 
 
-def accepting_level(level: int) -> AbstractContextManager[object]:
-    """In this block, servers run in clusters of this level, as the previous version did."""
-    return patch("registry.state.level.OLDEST_LEVEL", level)
-
-
 @contextmanager
 def founded_at(level: int) -> Iterator[None]:
     """Clusters that begin in this block have this level, as if an old version had founded them."""
     first_level = AsyncMock(return_value=level)
-    with accepting_level(level), patch.object(FeatureLevels, "first_level", first_level):
+    with patch.object(FeatureLevels, "first_level", first_level):
         yield
 
 

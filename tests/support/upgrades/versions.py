@@ -29,6 +29,8 @@ NEXT_LEVEL = FEATURE_LEVEL + 1
 
 #: The commit and the feature level of each former version.
 FORMER_VERSIONS = {
+    "0.9.0": ("18f5dbf2", 1),
+    "0.9.1": ("5859b4f36", 2),
     "0.11.0": ("9526afea5", 3),
     "0.12.0": ("77a5cc41b", 4),
     "0.13.0": ("34c957087", 5),

@@ -98,7 +98,6 @@ async def test_a_new_cluster_asks_the_servers_that_gossip_does_not_know(
     monkeypatch: pytest.MonkeyPatch, oldest: int
 ) -> None:
     """As after a move from Consul. Two servers are old, so the leader has an old peer."""
-    monkeypatch.setattr("registry.state.level.OLDEST_LEVEL", oldest)
     levels = iter([oldest, oldest, FEATURE_LEVEL])
     monkeypatch.setattr("registry.server.peers.network.announced_level", lambda: next(levels))
     monkeypatch.setattr("support.agents.servers._configured_servers", lambda _: [])

@@ -20,7 +20,7 @@ from registry.state.catalog.health import AllHealth, ChecksInState, NodeHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvSet
-from registry.state.level import FEATURE_LEVEL, OLDEST_LEVEL, RaiseLevel
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.machine import (
     SCHEMA,
     StateMachine,
@@ -80,9 +80,7 @@ def as_received(sent: Command) -> Command:
 def at_known_level(command: Command) -> Command:
     """A server stops at a level that its version does not support (`test_failures.py`)."""
     if isinstance(command, RaiseLevel):
-        return msgspec.structs.replace(
-            command, to=max(OLDEST_LEVEL, min(command.to, FEATURE_LEVEL))
-        )
+        return msgspec.structs.replace(command, to=min(command.to, FEATURE_LEVEL))
     return command
 
 

@@ -203,7 +203,7 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
         )
 
     def _source(self, tx: Transaction, prepared: Prepared) -> Source | None:
-        if state_level(tx) < level_3.FIELDS_LEVEL:  # a new cluster that has no level yet
+        if state_level(tx) < level_3.FIELDS_LEVEL:
             return None
         plugin = tx.origin.identity[:128] if tx.origin else ""
         return Source(plugin=plugin, secrets=self.secrets, requester=prepared.requester)

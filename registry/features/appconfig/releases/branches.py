@@ -14,10 +14,11 @@ from registry.features.appconfig.store.commits import (
     last_commits,
     put_commit,
 )
+from registry.features.appconfig.store.current import HOLD_LEVEL
 from registry.features.appconfig.store.releases import Release
 from registry.features.appconfig.store.rights import ROOT, below_root
 from registry.state.base import Command, Event, Transaction
-from registry.state.level import has_oldest_level
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import Since
 
@@ -66,7 +67,7 @@ class RecordCommit(Command[None], tag="config-commit", frozen=True, kw_only=True
         if new.refusal:
             _note(tx, new, "refused", new.refusal, ())
         stops = new.stops
-        if has_oldest_level(tx):  # restored data of Consul has no level at first
+        if state_level(tx) >= HOLD_LEVEL:
             _note_waiting(tx, new)
             stops = tuple(each for each in stops if each.earlier_failure is None)
             hidden = self.hidden_values

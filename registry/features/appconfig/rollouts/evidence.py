@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.characters import SPACES
 from registry.features.appconfig.rollouts.fleet import own_health
 from registry.features.appconfig.rollouts.records import GONE, SERVING, Instance, Trial
@@ -45,14 +46,14 @@ def _touched(tx: Transaction) -> list[tuple[str, ...]]:
         for each in filter(None, (old, new)):
             if type(each) is Service:
                 keys.add((fold(each.node), fold(each.id)))
-            elif type(each) is Check and not (old and new and _effect(old) == _effect(new)):
+            elif type(each) is Check and not (old and new and _effect(tx, old) == _effect(tx, new)):
                 keys.add(tuple(map(fold, filter(None, (each.node, each.service_id)))))
     return sorted(keys)
 
 
-def _effect(check: Check) -> tuple[str, str, str]:
+def _effect(reader: Reader, check: Check) -> tuple[str, str, str]:
     """The restart check is critical before it first runs, so its later output counts too."""
-    has_output = is_restart_id(check.check_id)
+    has_output = is_restart_id(check.check_id) and state_level(reader) >= FIELDS_LEVEL
     return check.status, check.service_id, check.output if has_output else ""
 
 
@@ -71,7 +72,7 @@ def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -
         is_starting=health not in SERVING,
         has_served=health in SERVING,
     )
-    trial = _with_problem(trial, checks)
+    trial = _with_problem(tx, trial, checks)
     report = REPORTS.get(tx, instance.app, *instance.place)
     return _with_report(trial, report, is_new_error=False) if report else trial
 
@@ -80,7 +81,7 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
     """Record that an instance runs a release, and perhaps has just rejected a newer one."""
     if (old := TRIALS.get(tx, fold(report.node), fold(report.instance), app)) is None:
         return
-    if fold(report.service) != fold(old.instance.service):
+    if state_level(tx) >= 2 and fold(report.service) != fold(old.instance.service):
         return  # an instance of another service has taken over the id
     rollout = get_rollout(tx, app, old.number)
     first_number = rollout.first_number if rollout else 0
@@ -122,10 +123,10 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
         new = replace(new, instance=instance, has_release=False, has_applied=False, asked_index=0)
     if (new.is_serving, new.has_left) == (old.is_serving, old.has_left):
         is_restarting = new.is_critical and old.instance.is_restart_problem
-        return _with_problem(new, checks) if is_restarting else new
+        return _with_problem(tx, new, checks) if is_restarting else new
     has_fallen = old.is_serving and new.is_critical
     return replace(
-        _with_problem(new, checks),
+        _with_problem(tx, new, checks),
         changed_index=tx.index,
         is_starting=not new.is_serving and not has_fallen,
         has_served=old.has_served or new.is_serving,
@@ -154,16 +155,18 @@ def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
     return [*checks_of_instance(reader, service), *node_level_checks(reader, service.node)]
 
 
-def _with_problem(trial: Trial, checks: list[Check] | None) -> Trial:
+def _with_problem(reader: Reader, trial: Trial, checks: list[Check] | None) -> Trial:
     """Record why an instance is unhealthy. A healthy instance keeps its last problem."""
+    has_fields = state_level(reader) >= FIELDS_LEVEL
     problem, is_restart = "it was deregistered", False
     if checks is not None:
         failing = (each for each in checks if each.status == CRITICAL)
         if own_health(checks) in SERVING or (check := next(failing, None)) is None:
             return trial
         is_restart = is_restart_id(check.check_id)
-        problem = _shortened(check.output if is_restart else _failure_text(check))
-    trial = replace(trial, instance=replace(trial.instance, is_restart_problem=is_restart))
+        problem = _shortened(check.output if is_restart and has_fields else _failure_text(check))
+    if has_fields:
+        trial = replace(trial, instance=replace(trial.instance, is_restart_problem=is_restart))
     return replace(trial, problem=problem)
 
 

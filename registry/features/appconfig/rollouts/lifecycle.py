@@ -5,6 +5,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.evidence import new_trial
@@ -36,6 +37,7 @@ from registry.features.appconfig.rollouts.storage import (
     unfinished_rollout,
 )
 from registry.features.appconfig.store.current import (
+    HOLD_LEVEL,
     Current,
     current_of,
     delete_current,
@@ -159,7 +161,7 @@ def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: l
 
 def opened(tx: Transaction, rollout: Rollout) -> Rollout:
     """Return the rollout as it is once all readers get its release."""
-    fleet = read_fleet(tx, rollout)
+    fleet = read_fleet(tx, rollout) if state_level(tx) >= FIELDS_LEVEL else []
     down = [each.instance.place for each in fleet if each.health == CRITICAL]
     return replace(rollout, open_index=tx.index, down=tuple(down[:SHOWN_MAX]))
 
@@ -458,7 +460,7 @@ def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
 
 def _with_departures(tx: Transaction, rollout: Rollout) -> Rollout:
     """At the end of its watch, add to an untried release's result how many instances have left."""
-    if rollout.state is not State.UNTRIED:
+    if rollout.state is not State.UNTRIED or state_level(tx) < FIELDS_LEVEL:
         return rollout
     left = count_departures(rollout, trials_of(tx, rollout.app), read_fleet(tx, rollout))
     return rollout.in_state(State.UNTRIED, Reason("left-untried", str(left))) if left else rollout
@@ -473,7 +475,7 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
     # No canary would protect the instances from the next files, which may have the same fault.
     old, new = (get_revision(tx, it.revision) for it in (fallback, current_of(tx, app)))
-    if old.content != new.content:
+    if old.content != new.content and state_level(tx) >= HOLD_LEVEL:
         put_hold(tx, app, f"the failure of the untried release {rollout.number}")
     _serve(tx, current_of(tx, app), fallback)
     discard(tx, fallback.revision)

@@ -180,7 +180,7 @@ def trials_of(reader: Reader, app: str) -> list[Trial]:
 
 
 def _storable(reader: Reader, rollout: Rollout) -> Rollout:
-    """A first release can meet a state that has no level yet. Store its cause as 0.12 does."""
+    """Return the rollout in the form that the state's feature level allows."""
     if not rollout.cause or state_level(reader) >= level_3.FIELDS_LEVEL:
         return rollout
     return replace(rollout, cause="", reason=level_3.text_of(rollout.why, rollout.app))
@@ -268,7 +268,7 @@ def note_rollout(tx: Transaction, rollout: Rollout, action: EventAction, reason:
 
 def note_state(tx: Transaction, rollout: Rollout) -> None:
     """Tell the timeline of a rollout's new state. The entry's action is "STATE:CAUSE"."""
-    if state_level(tx) < level_3.FIELDS_LEVEL:  # a new cluster that has no level yet
+    if state_level(tx) < level_3.FIELDS_LEVEL:
         note_rollout(tx, rollout, rollout.state.value, _storable(tx, rollout).reason)
         return
     why = rollout.why

@@ -72,6 +72,8 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.has_row and not self.keeps_valid_files
 
 
+HOLD_LEVEL: Final = 3  # the feature level of `paused_by`
+
 CURRENT: Final = Table("config-current", Current)
 
 

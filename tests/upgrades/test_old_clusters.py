@@ -1,9 +1,9 @@
-"""A server refuses a cluster whose upgrade to 0.12 is open, and its log entries and snapshots."""
+"""The data of the versions before 0.12 opens: on all servers at once, and as snapshots."""
 
 import re
 import shutil
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,27 +12,23 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 
 from registry.client import ApiError, Client
-from registry.errors import OtherFormat
-from registry.server.cluster.unfinished_upgrade import refuse_unfinished_upgrade
+from registry.errors import NoLeader
 from registry.server.writing.levels import FeatureLevels
 from registry.state.backup.dump import STATE_STOP
 from registry.state.backup.rows import RowReader
 from registry.state.cluster import CreateIdentity
 from registry.state.kv import KvSet
-from registry.state.level import FEATURE_LEVEL, UNFINISHED_UPGRADE, FinishUpgrade, RaiseLevel
+from registry.state.level import FEATURE_LEVEL, WRITING_LEVEL, FinishUpgrade, RaiseLevel
 from registry.state.machine import SCHEMA
 from registry.storage.keys import STATE
 from registry.storage.memory import MemoryStore
-from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import AgentProcess, wait_until
-from support.access.guarded import guarded_agent
 from support.agents.state import Replica
 from support.inputs.release_api import resume, rollback
 from support.loads.history_load import wait_for_equal_state
 from support.plugins.packages import REPOSITORY
-from support.upgrades.open_upgrade import accepting_level, founded_at
 from support.upgrades.stored import (
     DIRECTORY,
     answers_now,
@@ -57,44 +53,36 @@ VERSIONS = recorded_in(DIRECTORY)
 OF_CONSUL = REPOSITORY / "tests/unit/features/from_consul/testdata/consul-1.8.4.snap"
 
 
-def rows_in(data_dir: Path) -> dict[bytes, bytes]:
-    with closing(RocksStore.open(data_dir / "store", read_only=True)) as store:
-        return dict(store.scan(b""))
-
-
-@pytest.mark.slow
-def test_a_single_server_is_refused_with_its_store_unchanged(tmp_path: Path) -> None:
-    agent = AgentProcess(tmp_path, config=config_for(tmp_path))
-    VERSIONS["0.11.0"].write_directory(agent.data_dir)
-    before = rows_in(agent.data_dir)
-    printed = agent.run("agent", "-server", f"-config-dir={agent.config_dir}", status=1)
-    assert "`registry operator finish-upgrade`" in printed
-    assert printed.rstrip().endswith(UNFINISHED_UPGRADE)
-    assert "Traceback" not in printed
-    assert rows_in(agent.data_dir) == before
-
-
-def test_an_older_snapshot_is_refused_with_the_way_to_convert_it(tmp_path: Path) -> None:
-    with server_in(tmp_path) as agent:
-        agent.client.kv_put("kept", b"1")
-        with pytest.raises(ApiError, match=r"version 0\.12.*finish-upgrade.*save a new snapshot"):
-            agent.client.put("/v1/snapshot", body=VERSIONS["0.11.0"].archive())
-        assert agent.client.get("/v1/kv/kept?raw").body == b"1"
-
-
 @pytest.mark.parametrize("applied", [0, 1, 2, 3])
-def test_a_server_stops_at_a_command_from_before_the_finish(applied: int) -> None:
-    """The previous version has applied the first entries. The finish itself is no obstacle."""
+def test_a_follower_applies_the_entries_that_an_old_version_has_left(applied: int) -> None:
     leader = Replica()
-    behind = Replica(store := MemoryStore())
-    with accepting_level(3):
-        leader.apply_all([RaiseLevel(to=3), KvSet(key=b"a"), FinishUpgrade(to=4), KvSet(key=b"b")])
-        behind.machine.apply(leader.log[:applied])
+    leader.apply_all([RaiseLevel(to=3), KvSet(key=b"a"), FinishUpgrade(to=4), KvSet(key=b"b")])
+    Replica(store := MemoryStore()).machine.apply(leader.log[:applied])
     restarted = Replica(store)
-    expected = (behind if applied < 2 else leader).checksum()
-    with pytest.raises(OtherFormat, match=r"run 0\.12") if applied < 2 else nullcontext():
-        restarted.machine.apply(leader.log)
-    assert restarted.checksum() == expected
+    restarted.machine.apply(leader.log)
+    assert restarted.checksum() == leader.checksum()
+
+
+def test_an_old_snapshot_is_restored_while_an_upgrade_is_open(tmp_path: Path) -> None:
+    VERSIONS["0.14.0"].write_directory(tmp_path / "data")
+    with server_in(tmp_path) as agent:
+        agent.client.kv_put("later", b"1")
+        agent.client.put("/v1/snapshot", body=VERSIONS["0.9.0"].archive())
+        assert agent.client.get("/v1/kv/later", accept=(404,)).status == 404
+        wait_until(lambda: level_of_state(agent.client) == 6, "the cluster's level")
+
+
+@pytest.mark.parametrize(("name", "is_refused"), [("0.11.0", True), ("0.12.0", False)])
+def test_an_old_snapshot_needs_servers_that_have_its_rules(
+    tmp_path: Path, name: str, is_refused: bool
+) -> None:
+    with patch("registry.state.level.FEATURE_LEVEL", 6), server_in(tmp_path) as agent:
+        with (
+            pytest.raises(ApiError, match=r"before version 0\.12") if is_refused else nullcontext()
+        ):
+            agent.client.put("/v1/snapshot", body=VERSIONS[name].archive())
+        found = agent.client.get("/v1/kv/app/txn", accept=(200, 404))
+        assert found.status == (404 if is_refused else 200)
 
 
 @contextmanager
@@ -127,35 +115,26 @@ def test_the_snapshot_of_a_cluster_that_never_had_a_level_is_old() -> None:
     Replica(store := MemoryStore()).apply_all([CreateIdentity(id="cluster")])
     rows = RowReader(SCHEMA.modules)
     list(rows.validate_rows(store.scan(STATE, STATE_STOP)))
-    assert rows.is_too_old
+    assert rows.has_old_level
 
 
-@pytest.mark.parametrize("is_finished", [True, False])
-async def test_the_leader_decides_for_a_server_with_a_low_level(is_finished: bool) -> None:
-    """The server has not seen the finish, because it was down or is replaying the log."""
-    behind = Replica()
-    with accepting_level(3):
-        behind.apply_all([RaiseLevel(to=3), CreateIdentity(id="cluster")])
-    consensus = Mock(server_id="own", leader_id="other", term=1)
-    consensus.wait_for_leader = AsyncMock(return_value="other")
-    peers = Mock(ask=AsyncMock(return_value=FEATURE_LEVEL if is_finished else 3))
-    with nullcontext() if is_finished else pytest.raises(OtherFormat, match="finish-upgrade"):
-        await refuse_unfinished_upgrade(behind.machine, consensus, peers, AsyncMock())
-
-
-async def test_a_leader_writes_nothing_in_a_cluster_that_it_refuses() -> None:
-    with founded_at(3):
-        async with guarded_agent(acl={"enabled": False}) as agent:
-            with accepting_level(4):
-                assert "finish-upgrade" in (await agent.send("PUT kv/a")).text
-            assert await agent.status("GET kv/a") == 404
-
-
-def assert_refuses(server: AgentProcess, remedy: str) -> None:
-    server.start(wait=False)
-    assert server.process is not None
-    assert server.process.wait(60) == 1
-    assert remedy in server.log_tail()
+@pytest.mark.parametrize(
+    ("other", "is_raised"), [(3, False), (4, True), (None, True)], ids=["0.11", "0.12", "down"]
+)
+async def test_only_a_running_old_server_keeps_the_level_low(
+    other: int | None, is_raised: bool
+) -> None:
+    replica = Replica()
+    replica.apply_all([RaiseLevel(to=3), CreateIdentity(id="cluster")])
+    consensus = Mock(read_barrier=AsyncMock(), name_of=str.upper)
+    consensus.configuration.servers = [Mock(id="own"), Mock(id="other")]
+    peers = Mock(level_of=AsyncMock(return_value=other))
+    levels = FeatureLevels(consensus, replica.machine, Mock(), peers, Mock(node_id="own"))
+    submit = AsyncMock(side_effect=lambda command: replica.apply_all([command]))
+    with nullcontext() if is_raised else pytest.raises(NoLeader, match="still runs on OTHER; stop"):
+        await levels.reach_writing_level(submit)
+    assert replica.machine.cluster_level == (4 if is_raised else 3)
+    assert levels.has_writing_level == is_raised
 
 
 def restart(cluster: AgentCluster, agent: AgentProcess, version: Version) -> None:
@@ -206,21 +185,64 @@ def hold_a_rollout(client: Client, app: str) -> None:
     push(client, app, 3)
 
 
+def old_cluster(root: Path, version: Version) -> AgentCluster:
+    """Three servers and a client agent."""
+    config = config_for(root) | {"restart_grace": "10m"}
+    secrets = {"secrets": config.pop("secrets")}
+    cluster = cluster_of(root, [version] * 4, config)
+    for server in cluster.servers:
+        server.write_config("30-secrets.json", secrets)
+    return cluster
+
+
+def assert_healthy(cluster: AgentCluster) -> None:
+    wait_for_equal_state(cluster.servers)
+    assert_equal_stores(cluster.servers)
+    assert not [it.name for it in cluster.agents if "Traceback" in it.log_path.read_text()]
+
+
+@pytest.mark.slow
+@pytest.mark.fresh_interpreter
+@pytest.mark.parametrize(
+    ("names", "is_killed"),
+    [(["0.9.0"], True), (["0.9.1"], False), (["0.11.0", "0.12.0"], True)],
+    ids=["0.9.0-killed", "0.9.1-stopped", "unfinished-upgrade"],
+)
+def test_a_stopped_cluster_opens_whole(tmp_path: Path, names: list[str], is_killed: bool) -> None:
+    """One server is down from the start, so the leader sends it the old entries."""
+    first, *unfinished = (former_version(tmp_path / it, it) for it in names)
+    with old_cluster(tmp_path, first) as cluster:
+        (agent,) = cluster.clients
+        late = next(each for each in cluster.servers if each is not cluster.leader())
+        late.kill()
+        answers = fill(agent.client)
+        del answers["release/repositories"]
+        hold_a_rollout(agent.client, "harmed")
+        for version in *unfinished, present_version(tmp_path / "present"):
+            for each in reversed(cluster.running):
+                each.kill() if is_killed else each.stop_for_restart()
+            for each in cluster.agents:
+                version.install(each)
+            cluster.start()
+        agent.client.kv_put("new", b"1")
+        assert level_of_state(agent.client) == WRITING_LEVEL
+        assert answers_now(agent.client, answers) == answers
+        agent.client.put("/v1/release/promote/cart")
+        assert agent.client.get("/v1/appconfig/cart?consistent").json() == {"pool": 2}
+        assert_healthy(cluster)
+
+
 @pytest.mark.slow
 @pytest.mark.campaign
 @pytest.mark.fresh_interpreter
 def test_a_cluster_from_0_11_keeps_its_releases_and_takes_a_blank_server(tmp_path: Path) -> None:
-    oldest, following, *later = (former_version(tmp_path / it, it) for it in FORMER_VERSIONS)
+    names = [name for name, (_, level) in FORMER_VERSIONS.items() if level >= 3]
+    oldest, *later = (former_version(tmp_path / it, it) for it in names)
     present = present_version(tmp_path / "present")
-    config = config_for(tmp_path) | {"restart_grace": "10m"}
-    secrets = {"secrets": config.pop("secrets")}
-    cluster = cluster_of(tmp_path, [oldest] * 4, config)
-    for server in cluster.servers:
-        server.write_config("30-secrets.json", secrets)
-    with cluster:
+    with old_cluster(tmp_path, oldest) as cluster:
         (agent,) = cluster.clients
         client = agent.client
-        first, second, late = cluster.servers
+        first, second, _ = cluster.servers
 
         def plugin_report(version: Version) -> str:
             def reports() -> list[str]:
@@ -240,34 +262,16 @@ def test_a_cluster_from_0_11_keeps_its_releases_and_takes_a_blank_server(tmp_pat
         report = plugin_report(oldest)
         assert report.endswith("held=True")
 
-        for each in cluster.agents:
-            restart(cluster, each, following)
-        assert not late.stop_for_restart()
-        present.install(late)
-        assert_refuses(late, "finish-upgrade")
-        restart(cluster, late, following)
-        finish_upgrade(first)
         for version in *later, present:
             wait_for_equal_state(cluster.servers)
             for each in cluster.agents:
                 restart(cluster, each, version)
             finish_upgrade(first)
 
-        # The log still begins with the entries of 0.11. Follow the advice of the blank server.
+        # The log still begins with the entries of 0.11. The blank server applies them.
         second.stop()
         first.run("force-leave", second.name)
         wait_until(lambda: len(client.get("/v1/status/peers").json()) == 2, "the removal")
-        shutil.rmtree(second.data_dir)
-        assert_refuses(second, "raft_snapshot_threshold = 1 and raft_trailing_logs = 1")
-        for each in first, late:
-            each.write_config("50.json", {"raft_snapshot_threshold": 1, "raft_trailing_logs": 1})
-            assert not each.stop_for_restart()
-            each.start()
-        wait_until(
-            lambda: all("compacted the log" in it.log_path.read_text() for it in (first, late)),
-            "shorter logs",
-            seconds=120,
-        )
         shutil.rmtree(second.data_dir)
         cluster.start()
         wait_until(lambda: len(client.get("/v1/status/peers").json()) == 3, "a vote", seconds=90)
@@ -280,7 +284,5 @@ def test_a_cluster_from_0_11_keeps_its_releases_and_takes_a_blank_server(tmp_pat
             assert client.get(f"/v1/appconfig/{app}?consistent").json() == {"price": 1}
         client.put("/v1/release/promote/cart")
         assert client.get("/v1/appconfig/cart?consistent").json() == {"pool": 2}
-        wait_for_equal_state(cluster.servers)
-        assert_equal_stores(cluster.servers)
+        assert_healthy(cluster)
         assert "3 of 3 servers equal" in first.run("operator", "compare")
-        assert not [it.name for it in cluster.agents if "Traceback" in it.log_path.read_text()]
