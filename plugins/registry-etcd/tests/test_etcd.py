@@ -12,6 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from registry_etcd.messages import message_classes
 
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -61,14 +62,30 @@ async def log_on(tmp_path: Path) -> AsyncIterator[Opener]:
         yield open_log
 
 
+def encoded(*values):
+    """A message of any type, with these values in its first fields."""
+    fields = {
+        f"f{at}": (at, "bytes" if isinstance(it, bytes) else "uint64")
+        for at, it in enumerate(values, 1)
+    }
+    given = (it if isinstance(it, bytes) else int(it) for it in values)
+    return message_classes({"Any": fields})["Any"](
+        **dict(zip(fields, given, strict=True))
+    ).SerializeToString()
+
+
+def field_of(message, number, kind):
+    return message_classes({"Any": {"f": (number, kind)}})["Any"].FromString(message).f
+
+
 async def administer(settings: dict[str, Any], method: str, *fields: int | bytes) -> bytes:
     async with aclosing(EtcdClient(Settings(**settings))) as client:
-        return await client.call(method, wire.encode(*enumerate(fields, 1)))
+        return await client.call(method, encoded(*fields))
 
 
 async def compact(etcd: LocalEtcd) -> None:
-    [header] = wire.decode(await administer(etcd.settings, "KV/Range", b"any"))[1]
-    await administer(etcd.settings, "KV/Compact", wire.decode(header)[3][0], True)
+    header = field_of(await administer(etcd.settings, "KV/Range", b"any"), 1, "bytes")
+    await administer(etcd.settings, "KV/Compact", field_of(header, 3, "int64"), True)
 
 
 async def retried(call: Callable[[], Awaitable[Any]]) -> Any:
@@ -218,9 +235,9 @@ async def test_a_full_etcd_is_reported_and_recovers(tmp_path: Path, log_on: Open
             with pytest.raises(EtcdError, match="etcd is out of space"):
                 await log.append(1, 2, [entry])
         assert await log.read(1) == [b"1"]
-        [alarm] = wire.decode(await administer(etcd.settings, "Maintenance/Alarm"))[2]
+        [alarm] = field_of(await administer(etcd.settings, "Maintenance/Alarm"), 2, ["bytes"])
         disarm = 2
-        member = wire.decode(alarm)[1][0]
+        member = field_of(alarm, 1, "uint64")
         no_space = 1
         await administer(etcd.settings, "Maintenance/Alarm", disarm, member, no_space)
         await log.append(1, 2, [b"2"])
@@ -286,7 +303,7 @@ async def enable_authentication(etcd: LocalEtcd) -> None:
         await administer(etcd.settings, "Auth/UserAdd", name, b"sesame", b"")
         await administer(etcd.settings, "Auth/RoleAdd", name)
         await administer(etcd.settings, "Auth/UserGrantRole", name, name)
-    read_write = wire.encode((1, 2), (2, b"/registry-log/"), (3, b"/registry-log0"))
+    read_write = encoded(2, b"/registry-log/", b"/registry-log0")
     await administer(etcd.settings, "Auth/RoleGrantPermission", b"registry", read_write)
     await administer(etcd.settings, "Auth/AuthEnable")
 

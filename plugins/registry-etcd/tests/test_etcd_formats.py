@@ -14,12 +14,8 @@ from registry_etcd import Settings, wire
 from registry_etcd.layout import decode_batch, entries_from
 
 
-def test_the_examples_of_the_encoding_guide() -> None:
-    message = bytes.fromhex("089601 1207") + b"testing"
-    assert wire.encode((1, 150), (2, b"testing")) == message
-    assert wire.decode(message) == {1: [150], 2: [b"testing"]}
-    with pytest.raises(ValueError, match="not a message of etcd"):
-        wire.decode(message[:-1])
+def test_a_condition_on_a_missing_key_names_the_revision_0():
+    assert wire.has_revision(b"k", 0) == bytes.fromhex("1002 1a016b 3000")
 
 
 @pytest.mark.parametrize(("first", "entries"), [(1, b"abc"), (2, b"bc"), (4, b""), (5, b"e")])

@@ -1,8 +1,4 @@
-"""gRPC checks: the standard health protocol (grpc.health.v1), without generated code.
-
-The two messages have one field each, so this module encodes them itself. A request has field 1, a
-string (the service); a response has field 1, an enum (1 = SERVING).
-"""
+"""gRPC checks: the standard health protocol (grpc.health.v1)."""
 
 import asyncio
 import re
@@ -26,81 +22,18 @@ from registry.values.definitions import CheckDefinition
 if TYPE_CHECKING:
     import grpc.aio  # type: ignore[import-untyped]
 
-METHOD = "/grpc.health.v1.Health/Check"
-SERVING = 1
-_FIELD_1_STRING = 0x0A
-_FIELD_1_VARINT = 0x08
-_WIRE_VARINT = 0
-_WIRE_64 = 1
-_WIRE_BYTES = 2
-_WIRE_32 = 5
 #: Matches grpcio's message for "out of local ports", which has no error code. Only for IPv4: with
 #: IPv6 the same text may mean that the host has no suitable address.
 _NO_LOCAL_PORT = re.compile(r"failed to connect to all .* ipv4:.*assign requested address")
-
-
-def encode_request(service: str) -> bytes:
-    """Encode a HealthCheckRequest. The empty service means the whole server and is omitted."""
-    if not service:
-        return b""
-    raw = service.encode()
-    return bytes([_FIELD_1_STRING]) + _encode_varint(len(raw)) + raw
-
-
-def decode_response(raw: bytes) -> int:
-    """Return the status of a HealthCheckResponse, or 0 (UNKNOWN) if missing; skips other fields.
-
-    Raises `ValueError` if the message is malformed.
-    """
-    status = 0
-    at = 0
-    while at < len(raw):
-        tag, at = _decode_varint(raw, at)
-        wire_type = tag & 7
-        if wire_type == _WIRE_VARINT:
-            value, at = _decode_varint(raw, at)
-            if tag == _FIELD_1_VARINT:
-                status = value
-        elif wire_type == _WIRE_BYTES:
-            length, at = _decode_varint(raw, at)
-            at += length
-        elif wire_type in (_WIRE_64, _WIRE_32):
-            at += 8 if wire_type == _WIRE_64 else 4
-        else:
-            raise ValueError("malformed health response")
-    if at != len(raw):
-        raise ValueError("malformed health response")
-    return status
-
-
-def _encode_varint(number: int) -> bytes:
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
-
-
-def _decode_varint(raw: bytes, at: int) -> tuple[int, int]:
-    number = shift = 0
-    while at < len(raw) and shift < 64:
-        byte = raw[at]
-        at += 1
-        number |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return number, at
-        shift += 7
-    raise ValueError("malformed health response")
 
 
 class GrpcRunner(BoundRunner):
     """Makes one call on a new connection. The caller sets the deadline."""
 
     def __init__(self, definition: CheckDefinition) -> None:
-        """Raises `ValueError` if grpcio is not installed."""
-        if find_spec("grpc") is None:
-            raise ValueError("gRPC checks need the package grpcio: install registry-agent[grpc]")
+        """Raises `ValueError` if the extra `grpc` is not installed."""
+        if find_spec("grpc_health") is None:
+            raise ValueError("gRPC checks need further packages: install registry-agent[grpc]")
         super().__init__(definition)
         self._given = definition.grpc
         self._target, _, self._service = definition.grpc.partition("/")
@@ -112,7 +45,7 @@ class GrpcRunner(BoundRunner):
         raise_if_out_of_files()  # grpcio aborts the process if no file descriptor is free
         # Importing grpcio takes 0.1 s and some MiB, so only agents with gRPC checks do it.
         with own_time():
-            await import_in_thread("grpc.aio")
+            await import_in_thread("grpc_health.v1.health_pb2_grpc")
         result = await self._call(pins=self._skip_verify)
         if "CERTIFICATE_VERIFY_FAILED" in result.output and self._use_tls and not self._skip_verify:
             # grpcio has its own list of authorities, so verify as the other checks do.
@@ -121,6 +54,8 @@ class GrpcRunner(BoundRunner):
 
     async def _call(self, *, pins: bool) -> CheckResult:
         import grpc.aio
+        from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
+        from grpc_health.v1.health_pb2_grpc import HealthStub
 
         try:
             channel = await self._connect(pins)
@@ -129,10 +64,7 @@ class GrpcRunner(BoundRunner):
             reason = tls_error_text(error) if isinstance(error, ssl.SSLError) else error
             return CheckResult(CRITICAL, f"rpc error: code = Unavailable desc = {reason}")
         try:
-            call = channel.unary_unary(
-                METHOD, request_serializer=encode_request, response_deserializer=decode_response
-            )
-            status = await call(self._service)
+            response = await HealthStub(channel).Check(HealthCheckRequest(service=self._service))
         except grpc.aio.AioRpcError as error:
             if error.code() == grpc.StatusCode.UNAVAILABLE:
                 raise_if_out_of_files()
@@ -142,7 +74,8 @@ class GrpcRunner(BoundRunner):
             return CheckResult(CRITICAL, f"rpc error: code = {code} desc = {error.details()}")
         finally:
             await channel.close()
-        if status == SERVING:
+        # grpcio returns None for a response that it cannot decode.
+        if response is not None and response.status == HealthCheckResponse.SERVING:
             return CheckResult(PASSING, f"gRPC check {self._given}: success")
         return CheckResult(CRITICAL, "gRPC application didn't report service healthy")
 

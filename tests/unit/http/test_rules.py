@@ -2,8 +2,6 @@
 
 import gzip
 import json
-import runpy
-import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
@@ -21,7 +19,6 @@ from registry.http.dispatch.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.dispatch.routing import Router
 from registry.http.requests.params import DATACENTER
 from registry.http.responses.formatting import COMPRESSED_BYTES_MIN, compress
-from registry.runtime import compression
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
@@ -173,14 +170,7 @@ def test_a_short_body_is_valid_gzip_without_compression(size: int) -> None:
     assert (body in compress(body)) is (size < COMPRESSED_BYTES_MIN)
 
 
-@pytest.mark.parametrize("has_isal", [True, False], ids=["as installed", "without ISA-L"])
-def test_zlib_reads_what_either_library_compresses(
-    has_isal: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if not has_isal:
-        monkeypatch.setitem(sys.modules, "isal", None)
-    library = runpy.run_path(compression.__file__)["fast_zlib"]
-    monkeypatch.setattr("registry.http.responses.formatting.fast_zlib", library)
+def test_zlib_reads_a_compressed_body():
     body = b'{"Key": "a"}' * 1000
     assert len(packed := compress(body)) < 1000
     assert gzip.decompress(packed) == body

@@ -4,13 +4,15 @@ import asyncio
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from hyperframe.frame import GoAwayFrame, PingFrame, SettingsFrame
 
-from registry.agent.checks.h2ping import ACK, GOAWAY, PING, PREFACE, SETTINGS, frame
 from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.agent.outbound.scripts import Scripts
 from registry.builtins import registry_check_types
@@ -113,10 +115,11 @@ async def test_udp() -> None:
 
 
 async def _ping_server(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    await reader.readexactly(len(PREFACE + frame(SETTINGS)))
-    ping = await reader.readexactly(len(frame(PING, payload=bytes(8))))
-    writer.write(frame(SETTINGS, payload=bytes(6)) + frame(PING, ACK, ping[9:]))
-    assert await reader.readexactly(9) == frame(SETTINGS, ACK)
+    connection = H2Connection(H2Configuration(client_side=False))
+    connection.initiate_connection()
+    while data := await reader.read(4096):
+        connection.receive_data(data)
+        writer.write(connection.data_to_send())
 
 
 async def test_h2ping(certificate: tuple[ssl.SSLContext, str]) -> None:
@@ -130,15 +133,29 @@ async def test_h2ping(certificate: tuple[ssl.SSLContext, str]) -> None:
         assert await run(H2PING=address, TLSServerName="shop.example", ca_file=ca_file) == success
 
 
-@pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", frame(GOAWAY), b""])
-async def test_h2ping_of_a_server_that_gives_no_answer(answer: bytes) -> None:
+@pytest.mark.parametrize(
+    ("answer", "cause"),
+    [
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak HTTP/2"),
+        (SettingsFrame().serialize() + GoAwayFrame().serialize(), "closed the connection"),
+        (PingFrame().serialize() * 2500, "no acknowledgement"),
+        (b"", "closed the connection"),
+    ],
+    ids=["HTTP/1.1", "GOAWAY", "a flood", "nothing"],
+)
+async def test_h2ping_of_a_server_that_gives_no_answer(answer: bytes, cause: str) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(4096)
         writer.write(answer)
+        if answer:
+            with suppress(ConnectionError):
+                await reader.read()
 
     async with listening(serve) as address:
         result = await run(H2PING=address, H2PingUseTLS=False)
     assert result.status == "critical"
     assert result.output.startswith("HTTP2 ping failed: ")
+    assert cause in result.output
 
 
 async def test_tcp_over_tls(certificate: tuple[ssl.SSLContext, str]) -> None:

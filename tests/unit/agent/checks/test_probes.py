@@ -454,13 +454,15 @@ def test_split_address(address: str, split: tuple[str, int]) -> None:
     assert tcp.split_address(address) == split
 
 
-def health_server(answers: dict[str, int]) -> grpc.Server:
+def health_server(answers: dict[str, int | bytes]) -> grpc.Server:
     """Return a server with the health protocol: status by service name, NOT_FOUND for others."""
 
     def check(request: bytes, context: grpc.ServicerContext) -> bytes:
         service = request[2:].decode()
         if service not in answers:
             context.abort(grpc.StatusCode.NOT_FOUND, "unknown service")
+        if isinstance(answers[service], bytes):
+            return answers[service]
         return bytes([8, answers[service]]) if answers[service] else b""
 
     server = grpc.server(futures.ThreadPoolExecutor(max_workers=2))
@@ -548,27 +550,16 @@ async def test_grpc_has_the_certificates_of_other_checks(
 
 
 @pytest.mark.parametrize(
-    ("raw", "status"),
-    [
-        (b"", 0),
-        (b"\x08\x01", 1),
-        (b"\x08\x02", 2),
-        (b"\x12\x03abc\x08\x01", 1),
-        (b"\x11" + bytes(8) + b"\x1d" + bytes(4) + b"\x08\x01", 1),
-        (b"\x08\x80\x01", 128),
-    ],
+    ("answer", "status"),
+    [(b"\x12\x03abc\x08\x01", "passing"), (b"\x08\x80", "critical")],
+    ids=["a further field", "malformed"],
 )
-def test_grpc_answers_are_decoded(raw: bytes, status: int) -> None:
-    assert grpc_check.decode_response(raw) == status
-
-
-@pytest.mark.parametrize("raw", [b"\x08", b"\x08\x80", b"\x12\x05ab", b"\x0b", b"\x11abc"])
-def test_malformed_grpc_answers(raw: bytes) -> None:
-    with pytest.raises(ValueError, match="malformed"):
-        grpc_check.decode_response(raw)
-
-
-def test_grpc_requests_are_encoded() -> None:
-    assert grpc_check.encode_request("") == b""
-    assert grpc_check.encode_request("web") == b"\x0a\x03web"
-    assert grpc_check.encode_request("a" * 200) == b"\x0a\xc8\x01" + b"a" * 200
+async def test_a_grpc_answer_that_is_not_the_usual_one(dialer, answer, status):
+    server = health_server({"": answer})
+    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    try:
+        runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=address))
+        assert (await run_once(bound(runner, dialer))).status == status
+    finally:
+        server.stop(None).wait()
