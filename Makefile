@@ -39,7 +39,7 @@ help:  ## this list
 # The script changes this file only if the packages must be installed again.
 ENVIRONMENT := $(VENV)/pyvenv.cfg
 $(ENVIRONMENT): FORCE
-	@VENV="$(VENV)" PYTHON="$(PYTHON:~/%=$(HOME)/%)" UV="$(UV)" sh tests/tools/venv.sh
+	@VENV="$(VENV)" PYTHON_VERSION=$(PYTHON_VERSION) PYTHON="$(PYTHON:~/%=$(HOME)/%)" UV="$(UV)" sh tests/tools/venv.sh
 
 # Our own plugins. They share the environment's setuptools: one for each would take half a minute.
 PLUGINS := $(wildcard plugins/*/pyproject.toml)

@@ -2,7 +2,7 @@
 # official image; registry/cli/container.py describes them.
 
 # The sources and the tools of the build stay in this stage.
-FROM python:3.11-slim AS build
+FROM python:3.14-slim AS build
 
 RUN { apt-get update && apt-get install --yes --no-install-recommends binutils; } \
     || echo "no Debian mirror answers: the libraries keep their debug symbols"
@@ -17,7 +17,7 @@ RUN rm -r /src/plugins/registry-agent-client \
 # Debug symbols are a quarter of what pip has installed.
 RUN if command -v strip; then find /install -name '*.so' -exec strip --strip-unneeded {} +; fi
 
-FROM python:3.11-slim
+FROM python:3.14-slim
 
 # The official image has curl, jq and wget too, and health checks of containers and services use
 # them. The plugin registry-git runs git and ssh. An agent without that plugin's settings needs none

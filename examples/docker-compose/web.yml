@@ -18,7 +18,7 @@ services:
       CONSUL_LOCAL_CONFIG: >-
         {"plugins": {"settings": {"docker": {"host": "unix:///var/run/docker.sock", "internal": true}}}}
   web:
-    image: python:3.11-slim
+    image: python:3.14-slim
     command: python3 -m http.server --directory /srv 8000
     stop_signal: SIGINT # as process 1, Python ignores SIGTERM
     restart: unless-stopped

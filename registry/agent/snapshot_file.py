@@ -22,7 +22,6 @@ from typing import IO, Any, override
 import msgspec
 
 from registry.agent.caller import Caller
-from registry.agent.storage_engine import has_rocksdb
 from registry.calls.cluster import FactsCall
 from registry.calls.dumps import DumpCall, StaleDumpCall
 from registry.errors import Corrupt, NoLeader, ServerTooOld
@@ -39,7 +38,6 @@ from registry.state.base import ReadResult
 from registry.state.cluster import IDENTITY_KEY, ClusterIdentity
 from registry.state.machine import SCHEMA
 from registry.storage.keys import STATE
-from registry.storage.memory import MemoryStore
 from registry.storage.reserve import validate_room
 from registry.storage.store import Batch, Store
 from registry.values.text.quote import quote
@@ -289,10 +287,7 @@ def inspect_archive(
 
 
 def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
-    """Test a restore: write the dump to a temporary store, reopen the store, and compare.
-
-    Without RocksDB the store is in memory, and is not reopened.
-    """
+    """Test a restore: write the dump to a temporary store, reopen the store, and compare."""
 
     def pairs() -> Iterator[tuple[bytes, bytes]]:
         state.seek(0)
@@ -305,11 +300,6 @@ def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
 
 @contextmanager
 def _temporary_store(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[Store]:
-    if not has_rocksdb():
-        with closing(MemoryStore()) as memory:
-            memory.replace(Batch(), memory.stage(pairs))
-            yield memory
-        return
     from registry.storage.rocks import RocksStore  # client agents do not load RocksDB
 
     with tempfile.TemporaryDirectory(prefix="registry-restore-") as scratch:

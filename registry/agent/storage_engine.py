@@ -12,7 +12,6 @@ import re
 import shutil
 import tempfile
 from contextlib import closing, suppress
-from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
@@ -55,11 +54,6 @@ class _Contents(NamedTuple):
     marked: list[str]  # the engines that have a marker
     recognized: list[str]  # the engines of `_FILES` that have files
     unknown_files: list[str]
-
-
-def has_rocksdb() -> bool:
-    """Whether the library of the default engine is installed. This does not load it."""
-    return find_spec("rocksdict") is not None
 
 
 def validate_storage_engine(config: AgentConfig, plugins: Plugins) -> None:
@@ -142,19 +136,6 @@ def _contents(directory: Path) -> _Contents:
 
 def _choose(setting: str, directory: Path, found: _Contents, plugins: Plugins) -> StorageEngine:
     """Return the engine, as far as the names of the files tell. Raises `ConfigError`."""
-    engine = _engine_of_files(setting, directory, found, plugins)
-    if engine.name != DEFAULT_STORAGE_ENGINE or has_rocksdb():
-        return engine
-    fact = "RocksDB is not installed (the package rocksdict needs Python 3.11 to 3.14)"
-    remedy = "Install the registry on one of those Pythons"
-    if any(found):
-        raise _refusal(f"{fact}, but it wrote {directory}. {remedy}")
-    raise _refusal(f"{fact}. {remedy}, or use -storage-engine=sqlite (plugins/registry-sqlite)")
-
-
-def _engine_of_files(
-    setting: str, directory: Path, found: _Contents, plugins: Plugins
-) -> StorageEngine:
     if not any(found):
         return plugins.storage_engine(setting or DEFAULT_STORAGE_ENGINE)
     names = found.marked or found.recognized

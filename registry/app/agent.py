@@ -31,7 +31,6 @@ from registry.agent.process.startup import (
     error_places,
     read_startup,
 )
-from registry.agent.storage_engine import has_rocksdb
 from registry.config.data_dir import awaits_move
 from registry.errors import ConfigError, OtherFormat
 from registry.runtime import start_state
@@ -93,8 +92,7 @@ def try_start() -> NoReturn:
         validate_write_permissions(startup.loaded.config)
         for name in _SERVER_MODULES:
             import_module(name)
-        if has_rocksdb():  # otherwise `read_startup` has refused a server that needs it
-            import_module("registry.storage.rocks")
+        import_module("registry.storage.rocks")
         startup.plugins.collect_all()
         if broken := startup.plugins.load_errors():
             reason = "; ".join(map(str, broken.values()))[:_REPORT_CHARACTERS_MAX]

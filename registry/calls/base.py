@@ -126,7 +126,7 @@ class Call[T](msgspec.Struct, frozen=True, array_like=True):
     def from_body(cls, body: bytes) -> Self:
         """Decode a call. Raises `RemoteProtocolError` if it is malformed.
 
-        An empty body has no fields. An older agent sends it if the call had none in its version.
+        An empty body has no fields. The previous release sends it if the call had none there.
         """
         return decode(body or encode(()), cls) if cls.__struct_fields__ else cls()
 

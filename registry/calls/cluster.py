@@ -90,7 +90,7 @@ class PeersAnswer(msgspec.Struct, frozen=True, array_like=True):
     #: The log engine that this server would use for a new cluster. "" means Raft, None means not
     #: known yet.
     engine: str | None = ""
-    #: Whether the server may still find that a recovery has left it out. Older versions never do.
+    #: Whether the server may still find that a recovery has left it out.
     is_starting: Annotated[bool, Since(6)] = False
 
 

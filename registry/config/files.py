@@ -198,7 +198,7 @@ def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Pat
         if suffixes is not None and path.suffix not in suffixes:
             continue
         try:
-            # Not `is_file`: since Python 3.14, it returns False if the permission is missing.
+            # Not `is_file`, which returns False if the permission is missing.
             is_file = stat.S_ISREG(path.stat().st_mode)
         except FileNotFoundError:
             directory.stat()  # raises if the whole directory has moved, which deletes no file

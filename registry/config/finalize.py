@@ -18,7 +18,7 @@ from registry.config.address_templates import Interface, expand, private_ipv4, p
 from registry.config.encryption import without_unusable_tls
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.features import without_disabled_features
-from registry.config.kv_versions import empty_settings
+from registry.config.kv_versions import validate_written
 from registry.config.merging import merged, overlaid, with_field_of
 from registry.config.paths import with_absolute_paths
 from registry.config.rules import config_warnings, validate_config
@@ -79,10 +79,10 @@ def finalize(
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
-    warnings += empty_settings(config, values.get("kv_versions", {}))
     config = without_unusable_tls(config, warnings)
     config = without_disabled_features(config, values, warnings)
     try:
+        validate_written(config, values.get("kv_versions", {}))
         config = _with_addresses(config, values, host.interfaces, warnings)
     except InvalidKey as error:
         raise _with_other_errors(error, values, host, dev=dev) from None
@@ -114,11 +114,11 @@ def _with_room_for_values(
 def _with_other_errors(
     error: InvalidKey, values: Mapping[str, Any], host: HostFacts, *, dev: bool
 ) -> ConfigError:
-    """Return the error about an address together with all other errors in the configuration.
+    """Return the error about a key together with all other errors in the configuration.
 
-    They are found by finalizing again without the wrong address.
+    They are found by finalizing again without the wrong key.
     """
-    assert error.field is not None, "an error about an address names its key"
+    assert error.field is not None, "the error names its key"
     others = deepcopy(dict(values))
     above, _, name = error.field.rpartition(".")
     (others[above] if above else others).pop(name, None)

@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from registry.config.validation_report import Finding, Verdict
+from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig
 from registry.values.kv_versions import PREFIXES_MAX
 from registry.values.text.durations import SECOND
@@ -41,16 +41,16 @@ def kv_versions_errors(config: AgentConfig) -> Iterator[tuple[str, str]]:
             yield f"kv_versions.{name}", f"kv_versions.{name} must be {allowed}"
 
 
-def empty_settings(config: AgentConfig, written: Container[str]) -> Iterator[Finding]:
-    """Report each `written` key of the section that is empty or 0, and so counts as omitted.
+def validate_written(config: AgentConfig, written: Container[str]) -> None:
+    """Raise `InvalidKey` for a `written` key that is empty or 0, and so would count as omitted.
 
-    Its author may believe that no history is kept. `validate` fails, while an agent only warns.
+    Its author may believe that no history is kept.
     """
     for field, value in asdict(config.kv_versions).items():
         if (name := field.removesuffix("_ns")) in written and not value:
             key = f"kv_versions.{name}"
-            text = (
-                f"{key} is ignored if it is empty or 0, so earlier values are still kept: leave it "
-                'out. To keep no history, set a prefix that no key has: prefixes = ["no-history/"]'
+            raise InvalidKey(
+                key,
+                f"{key} cannot be empty or 0: leave it out for the default. "
+                'To keep no history, set a prefix that no key has: prefixes = ["no-history/"]',
             )
-            yield Finding(Verdict.FAILS, key, text)

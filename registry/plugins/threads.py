@@ -59,13 +59,7 @@ class _PoolOfCall(ThreadPoolExecutor):
 
     @override
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
-        def run() -> Any:
-            try:
-                return fn(*args, **kwargs)
-            except StopIteration as error:  # Python 3.11 would wait for ever
-                raise RuntimeError("the function raised StopIteration") from error
-
-        return (_current_pool.get(None) or self._fallback).submit(run)
+        return (_current_pool.get(None) or self._fallback).submit(partial(fn, *args, **kwargs))
 
 
 class PluginThreads:
@@ -284,7 +278,7 @@ class PluginThreads:
 def _report_or_exit(pid: int, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Report an error of the event loop, or end the fork in which it has happened.
 
-    Python 3.14 does not let a task end in a fork. It raises another error while it handles the
+    asyncio does not let a task end in a fork. It raises another error while it handles the
     task's own, which is usually `SystemExit`.
     """
     if error := context.get("exception"):

@@ -55,10 +55,10 @@ def _with_keepalive(method: Callable[..., object]) -> Callable[..., object]:
 
 
 def set_peer_rules(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Make a TLS context accept the same certificates on every Python, and return the context.
+    """Make a TLS context accept the certificates that Consul accepts, and return the context.
 
-    Python 3.13 began to reject an authority made by a plain `openssl req -x509`, and to accept an
-    intermediate authority as the end of a chain. Go accepts both.
+    Go accepts an authority made by a plain `openssl req -x509`, which Python's default rejects, and
+    an intermediate authority as the end of a chain.
     """
     flags = context.verify_flags
     context.verify_flags = flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -30,11 +30,7 @@ def guard_process() -> None:
 
 
 def guard_loop_policy() -> None:
-    """Ignore a plugin's policy, which would choose the event loops of logins and other plugins.
-
-    A `loop_factory` is not enough: Python 3.11 asks the policy whenever a loop starts a subprocess,
-    and uvloop's policy then raises.
-    """
+    """Ignore a plugin's policy, which would choose the event loops of logins and other plugins."""
     import asyncio  # not at the top: most commands start without it
 
     _guard(asyncio, "set_event_loop_policy", lambda policy: None)

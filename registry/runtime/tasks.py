@@ -1,9 +1,8 @@
 """Task groups and waits that do not lose a cancellation.
 
-A loop that handles failures must still end when it is cancelled. With `asyncio.TaskGroup` it may
-continue instead: if a child fails at the same time, Python 3.11 and 3.12 raise only the child's
-error. An `except*` around the group then hides the cancellation, and the loop never ends. So every
-loop of this form uses `task_group`:
+A loop that handles failures must still end when it is cancelled. If a child of `asyncio.TaskGroup`
+fails at the same time, the group raises the child's error, and the cancellation comes only at the
+next `await`, inside the code that handles the error. So every loop of this form uses `task_group`:
 
     while True:
         try:
@@ -67,7 +66,7 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
         cause = main_cause(failures)
         if owner.cancelling() > cancelled_before:
             with suppress(asyncio.CancelledError):
-                await asyncio.sleep(0)  # absorb the cancellation that Python 3.13 would raise again
+                await asyncio.sleep(0)  # absorb the cancellation that the group has left pending
             raise asyncio.CancelledError from cause
         raise cause from None
 
@@ -118,7 +117,7 @@ async def result_within[T](future: asyncio.Future[T], seconds: float | None) -> 
 def shielded[T](work: asyncio.Future[T]) -> asyncio.Future[T]:
     """Return a future with the outcome of `work`. Cancelling it does not cancel `work`.
 
-    Unlike `asyncio.shield` since Python 3.14, it logs no traceback if `work` fails after the
+    Unlike `asyncio.shield`, it logs no traceback if `work` fails after the
     returned future was cancelled.
     """
     if work.done():

@@ -1,54 +1,44 @@
 #!/bin/sh
-# Makes sure that $VENV is a working virtual environment on a suitable Python.
+# Makes sure that $VENV is a working virtual environment on Python $PYTHON_VERSION.
 #
 # The Makefile runs this before each command. $PYTHON is the user's choice and $UV the path of uv;
 # both may be empty. make installs the packages again if pyvenv.cfg is newer afterwards.
 
-HOW_TO_GET="install one with your package manager or \`uv python install 3.14\`, or name it with PYTHON=/path/to/python"
+HOW_TO_GET="install Python ${PYTHON_VERSION:?} or uv, or name the Python with PYTHON=/path/to/python"
 
 fail() {
     echo "$1" >&2
     exit 1
 }
 
-# satisfies PYTHON CONDITION. Our dependencies have no wheels for PyPy or for free-threaded builds.
-satisfies() {
-    "$1" -c "import sys; sys.exit(not (
-        sys.implementation.name == 'cpython' and 't' not in sys.abiflags and $2))" 2>/dev/null </dev/null
+# Our dependencies have no wheels for PyPy or for free-threaded builds.
+is_right() {
+    "$1" -c "import sys; sys.exit(not (sys.implementation.name == 'cpython' and 't' not in sys.abiflags
+        and '%d.%d' % sys.version_info[:2] == '$PYTHON_VERSION'))" 2>/dev/null </dev/null
 }
-runs_agent() { satisfies "$1" "(3, 11) <= sys.version_info"; }
-has_rocksdb() { satisfies "$1" "(3, 11) <= sys.version_info < (3, 15)"; }
 # Debian has ensurepip in a package of its own.
 can_install() { [ -n "$UV" ] || "$1" -c 'import ensurepip' 2>/dev/null </dev/null; }
 # Prints the interpreter behind a name, a shim of pyenv or a virtual environment.
 real_path() { "$1" -c 'import os, sys; print(os.path.realpath(sys._base_executable))'; }
 
-candidates() (
-    IFS=:
-    for name in python3 'python3.[1-9][0-9]' python; do
-        for folder in $PATH; do printf '%s\n' "$folder"/$name; done
+from_path() {
+    for name in "python$PYTHON_VERSION" python3; do
+        is_right "$name" && can_install "$name" && real_path "$name" && return
     done
-    printf '%s\n' "${PYENV_ROOT:-$HOME/.pyenv}"/versions/*/bin/python3
-    printf '%s\n' "${UV_PYTHON_INSTALL_DIR:-${XDG_DATA_HOME:-$HOME/.local/share}/uv/python}"/*/bin/python3
-)
-
-# first CHECK [CHECK] prints the first Python that passes the checks, and fails if there is none.
-first() {
-    while IFS= read -r candidate; do
-        [ -x "$candidate" ] && "$1" "$candidate" && "${2:-true}" "$candidate" &&
-            real_path "$candidate" && return
-    done <<END
-$(candidates)
-END
     return 1
 }
 
+# uv also finds the Pythons that it has installed earlier. Without uv, any Python's pip fetches it.
+from_uv() {
+    uv=${UV:-build/uv/bin/uv}
+    command -v "$uv" >/dev/null || python3 -m pip install --quiet --upgrade --target build/uv uv ||
+        { python3 -m venv --clear build/uv && build/uv/bin/pip install --quiet uv; } >&2 || return
+    "$uv" python find --system "$PYTHON_VERSION" && return
+    "$uv" python install --no-bin "$PYTHON_VERSION" >&2 && "$uv" python find --system "$PYTHON_VERSION"
+} 2>/dev/null </dev/null
+
 is_suitable() {
-    if [ -n "$PYTHON" ]; then
-        [ "$(real_path "$own" 2>/dev/null)" = "$(real_path "$PYTHON")" ]
-    else
-        has_rocksdb "$own" || { runs_agent "$own" && ! first has_rocksdb can_install >/dev/null; }
-    fi
+    is_right "$own" && { [ -z "$PYTHON" ] || [ "$(real_path "$own")" = "$(real_path "$PYTHON")" ]; }
 }
 
 # An environment holds absolute paths, so it breaks when the clone is moved or copied.
@@ -64,9 +54,8 @@ ensure_installer() {
 # make lists the packages in this file after each installation. `uv sync` may remove or replace some.
 has_its_packages() {
     [ -f "$VENV/.packages" ] || return 0
-    site=$("$own" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
     while read -r package; do
-        [ -d "$site/$package" ] || return 1
+        [ -d "$VENV/lib/python$PYTHON_VERSION/site-packages/$package" ] || return 1
     done <"$VENV/.packages"
 }
 
@@ -74,8 +63,8 @@ create() {
     if [ -n "$PYTHON" ]; then
         chosen=$(real_path "$PYTHON")
     else
-        chosen=$(first has_rocksdb can_install || first runs_agent can_install || first runs_agent) ||
-            fail "Found no Python 3.11 to 3.14: $HOW_TO_GET"
+        chosen=$(from_path || from_uv) && is_right "$chosen" ||
+            fail "Found no Python $PYTHON_VERSION, and could not download it: $HOW_TO_GET"
     fi
     can_install "$chosen" ||
         fail "$chosen has no ensurepip: install uv, or run \`sudo apt install ${chosen##*/}-venv\`"
@@ -91,8 +80,8 @@ create() {
 }
 
 own=${VENV:?}/bin/python
-[ -z "$PYTHON" ] || runs_agent "$PYTHON" ||
-    fail "PYTHON=$PYTHON is not a standard build of Python 3.11 or newer: $HOW_TO_GET"
+[ -z "$PYTHON" ] || is_right "$PYTHON" ||
+    fail "PYTHON=$PYTHON is not a standard build of Python $PYTHON_VERSION: $HOW_TO_GET"
 
 if [ -f "$VENV/pyvenv.cfg" ] && is_suitable && is_in_place && ensure_installer; then
     has_its_packages || touch "$VENV/pyvenv.cfg"

@@ -71,7 +71,7 @@ async def _counted(connection: socket.socket, request: bytes) -> tuple[Counter[s
 
     def count(frame: FrameType, event: str, _: object) -> None:
         code = frame.f_code
-        is_named = not code.co_name.startswith("<")  # Python 3.12 has no call for a comprehension
+        is_named = not code.co_name.startswith("<")  # not lambdas and generators
         if event == "call" and is_named and code.co_filename.startswith(_PACKAGE):
             calls[code.co_qualname] += 1
 

@@ -145,7 +145,7 @@ class EventLoop(asyncio.SelectorEventLoop):
         if self._helpers < min(self._unfinished, HELPERS_MAX):
             try:
                 start(self._help)
-            except RuntimeError:  # Python 3.12 starts no thread while the program exits
+            except RuntimeError:  # no thread can start, as while the program exits
                 job()
                 return future
             self._helpers += 1

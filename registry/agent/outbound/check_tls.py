@@ -11,9 +11,6 @@ from contextlib import suppress
 from registry.config.tls import authority_files
 from registry.runtime import start_state
 
-#: `ssl.OP_LEGACY_SERVER_CONNECT` of Python 3.12: the server need not know RFC 5746.
-_LEGACY_SERVER_CONNECT = 0x4
-
 #: Where Debian and Alpine, Red Hat, and SUSE keep the system's authorities.
 _SYSTEM_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -37,7 +34,7 @@ def accept_dated_servers(context: ssl.SSLContext) -> None:
     level = 0 if context.verify_mode == ssl.CERT_NONE else 1
     context.set_ciphers(f"HIGH:!aNULL:!PSK:!SRP:@SECLEVEL={level}")
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.options |= _LEGACY_SERVER_CONNECT
+    context.options |= ssl.OP_LEGACY_SERVER_CONNECT  # the server need not know RFC 5746
 
 
 def load_system_authorities(context: ssl.SSLContext) -> None:

@@ -56,7 +56,7 @@ def run_and_end(command: Callable[[], int]) -> int:
         try:
             for limit in (skip_handlers, skip_threads):
                 threading.Thread(target=limit, name="ending", daemon=True).start()
-        except RuntimeError:  # out of threads, or Python 3.12.0 to 3.12.2, which start none at exit
+        except RuntimeError:  # out of threads
             atexit._run_exitfuncs()
 
     # Exit handlers run in reverse order. So `end` runs last, and `set_limits` runs first, before

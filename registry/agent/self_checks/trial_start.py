@@ -4,7 +4,7 @@ A running server keeps its code and its plugins, while an upgrade moves a link t
 a new process of that build performs the first step of a start (`registry.app.agent.try_start`).
 That takes too long for `status`, whose check `restart` judges with the running code.
 
-The question travels as a call of the built-in plugin, because that is how 0.11 asks and answers.
+The question travels as a call of the built-in plugin, because the previous release asks so.
 """
 
 import asyncio

@@ -24,9 +24,6 @@ def explained(error: json.JSONDecodeError) -> json.JSONDecodeError:
     rest = text[error.pos :]
     if before and not rest:
         return json.JSONDecodeError("missing } or ] at the end", text, len(before))
-    if before.endswith(",") and rest.startswith(("}", "]")):
-        # Point at the comma, as Python does from 3.13 on.
-        error = json.JSONDecodeError("trailing comma", text, len(before) - 1)
     return json.JSONDecodeError(_reason(error.msg, before, rest), text, error.pos)
 
 

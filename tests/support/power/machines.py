@@ -6,7 +6,6 @@ What the kernel had sent is kept, so the disk behaves like one without a volatil
 qemu emulates the processor. That is slow, but needs no KVM, which many virtual hosts lack.
 """
 
-import ctypes
 import os
 import re
 import subprocess
@@ -19,7 +18,6 @@ from support.network import netns
 from support.power import images
 from support.power.images import AGENT_ENDED, Images
 
-_CLONE_NEWNET = 0x40000000
 _BRIDGE = "hub"
 
 
@@ -36,9 +34,8 @@ def own_network() -> Iterator[None]:
 
     Threads and processes that it starts inherit the namespace, which ends with the last of them.
     """
-    libc = ctypes.CDLL(None, use_errno=True)  # `os.unshare` and `os.setns` need Python 3.12
     with open("/proc/thread-self/ns/net", "rb") as former:
-        assert libc.unshare(_CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        os.unshare(os.CLONE_NEWNET)
         try:
             netns.run_ip("link", "set", "lo", "up")
             # Otherwise the bridge takes the hardware address of a machine's cable.
@@ -56,7 +53,7 @@ def own_network() -> Iterator[None]:
             netns.run_ip("address", "add", f"{address_of(254)}/24", "dev", _BRIDGE)
             yield
         finally:
-            assert libc.setns(former.fileno(), _CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+            os.setns(former, os.CLONE_NEWNET)
 
 
 def address_of(number: int) -> str:

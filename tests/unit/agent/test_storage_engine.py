@@ -1,7 +1,6 @@
 """A data directory knows its storage engine: a server finds its data, or changes nothing."""
 
 import shutil
-import sys
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -101,23 +100,6 @@ def test_an_old_store_needs_no_setting(directory: Directory, engine: str) -> Non
     directory.write(engine, is_old=True)
     (directory.path / "store" / "lost+found").mkdir()
     assert directory.read("") == engine
-
-
-def test_without_rocksdb_a_new_server_names_the_engine_to_choose(
-    directory: Directory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(sys.modules, "rocksdict", None)
-    directory.assert_refused("", "-storage-engine=sqlite")
-    directory.write("sqlite")
-    assert directory.read("") == "sqlite"
-
-
-def test_without_rocksdb_its_store_needs_another_python(
-    directory: Directory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    directory.write("rocksdict")
-    monkeypatch.setitem(sys.modules, "rocksdict", None)
-    directory.assert_refused("", "one of those Pythons$")
 
 
 def test_an_old_store_of_an_unknown_engine_needs_the_setting(directory: Directory) -> None:

@@ -659,8 +659,7 @@ sys.exit(main())
 
 @pytest.mark.parametrize("function", ["HTTPResponse.__init__", "SocketIO.__init__"])
 def test_ctrl_c_in_a_constructor_prints_no_traceback(agent: AgentProcess, function: str) -> None:
-    # Before 3.13, Python reports the errors of a file's finalizer only in development mode.
-    python = [sys.executable, "-Xdev", "-Wignore", "-c", _INTERRUPTED_IN]
+    python = [sys.executable, "-Wignore", "-c", _INTERRUPTED_IN]
     words = [function, "monitor", f"-http-addr={agent.http_address}"]
     done = subprocess.run([*python, *words], capture_output=True, timeout=30, check=False)
     assert (done.returncode, done.stderr) == (0, b"")

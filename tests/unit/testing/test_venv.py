@@ -12,6 +12,8 @@ from tools.releases.requirements import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
+VERSION = (REPOSITORY / ".python-version").read_text().strip()
+
 #: Runs the code after `-c` as if it were another version of Python.
 PRETEND = (
     "import sys; sys.version_info = (3, {}); sys._base_executable = {!r}; "
@@ -32,7 +34,7 @@ class Machine:
             (self.programs / name).symlink_to(str(shutil.which(name)))
 
     def add_real_python(self) -> None:
-        (self.programs / "python3.12").symlink_to(Path(sys.executable).resolve())
+        (self.programs / f"python{VERSION}").symlink_to(Path(sys.executable).resolve())
 
     def pretend(self, path: Path, minor: int) -> None:
         command = shlex.join([sys.executable, "-Sc", PRETEND.format(minor, str(path))])
@@ -43,6 +45,7 @@ class Machine:
     def prepare(self, status: int = 0, **variables: str) -> str:
         """Run the script and return its output. By default, `true` stands in for uv."""
         base = {"PATH": str(self.programs), "HOME": str(self.home), "VENV": ".venv", "UV": "true"}
+        base["PYTHON_VERSION"] = VERSION
         command = ["/bin/sh", str(REPOSITORY / "tests/tools/venv.sh")]
         done = subprocess.run(
             command, cwd=self.clone, env=base | variables, capture_output=True, text=True
@@ -67,18 +70,30 @@ def venv(machine: Machine) -> Path:
 def test_one_line_says_how_to_get_a_python(machine: Machine, chosen: str) -> None:
     machine.pretend(machine.programs / "python3", 9)
     (line,) = machine.prepare(status=1, PYTHON=chosen).splitlines()
-    assert "uv python install" in line
+    assert f"install Python {VERSION} or uv" in line
     assert not any(machine.clone.iterdir())
 
 
-def test_a_python_without_rocksdb_is_the_last_choice(machine: Machine) -> None:
-    machine.pretend(machine.programs / "python3", 15)
-    assert "my programs/python3)" in machine.prepare()
+@pytest.mark.parametrize("minor", [11, 15])
+def test_the_default_python_is_not_taken_if_it_is_another(machine, minor):
+    machine.pretend(machine.programs / "python3", minor)
     machine.add_real_python()
     assert str(Path(sys.executable).resolve()) in machine.prepare()
 
 
-@pytest.mark.parametrize(("minor", "chosen"), [(9, ""), (15, ""), (13, "python3.12")])
+def test_uv_fetches_a_missing_python(machine):
+    machine.pretend(machine.programs / "python3", 15)
+    uv = machine.programs / "uv"
+    uv.write_text(
+        f'#!/bin/sh\ncase "$2" in install) touch "$HOME/fetched";;\n'
+        f'find) [ -f "$HOME/fetched" ] && echo {shlex.quote(sys.executable)};; esac\n'
+    )
+    uv.chmod(0o755)
+    assert "Creating .venv" in machine.prepare(UV=str(uv))
+    assert (machine.home / "fetched").exists()
+
+
+@pytest.mark.parametrize(("minor", "chosen"), [(11, ""), (15, ""), (13, f"python{VERSION}")])
 def test_another_python_is_replaced(machine: Machine, venv: Path, minor: int, chosen: str) -> None:
     machine.pretend(venv / "bin/python", minor)
     assert "Replacing" in machine.prepare(PYTHON=chosen)

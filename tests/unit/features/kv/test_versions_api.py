@@ -185,7 +185,7 @@ async def test_a_wrong_setting_is_refused(key: str, value: object) -> None:
 @pytest.mark.parametrize(
     "setting", [{"prefixes": []}, {"versions_max": 0}, {"age_max": "0s"}, {"bytes_max": 0}]
 )
-def test_validate_refuses_a_setting_that_only_seems_to_keep_no_history(
+def test_a_setting_that_only_seems_to_keep_no_history_is_refused(
     setting: dict[str, object], tmp_path: Path
 ) -> None:
     (file := tmp_path / "kv.json").write_text(json.dumps({"kv_versions": setting}))
@@ -193,8 +193,8 @@ def test_validate_refuses_a_setting_that_only_seems_to_keep_no_history(
     assert f"kv_versions.{next(iter(setting))}" in str(error)
     assert 'prefixes = ["no-history/"]' in str(error)
     flags = AgentFlags(values={"bind_addr": "127.0.0.1"}, paths=(str(file),), dev=True)
-    warnings = load_flags(flags, builtin_plugins()).warnings
-    assert sum("no-history/" in each for each in warnings) == 1
+    with pytest.raises(ConfigError, match="no-history/"):
+        load_flags(flags, builtin_plugins())
     file.write_text(json.dumps({"kv_versions": {"prefixes": ["no-history/"]}}))
     assert not validate_paths([file]).errors.found
 

@@ -72,7 +72,7 @@ def read_workload(plural: str, service: str) -> Workload | None:
         path = f"/apis/apps/v1/namespaces/{namespace}/{plural}/{name}"
         headers = {"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}"}
         trust = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
-        # The authorities of older clusters lack extensions that Python 3.13 demands.
+        # The authorities of older clusters lack extensions that Python demands by default.
         trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
         with closing(HTTPSConnection(host, port, timeout=TIMEOUT_S, context=trust)) as connection:
             connection.request("GET", path, headers=headers)
