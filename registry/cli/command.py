@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from registry.cli.lost_writes import check_hint
 from registry.cli.output import warn
 from registry.errors import CommandError as CommandError
 from registry.errors import RegistryError
@@ -120,10 +121,15 @@ def usage_line(mistake: str, command_line: str) -> str:
 
 @contextmanager
 def fails_as(failure: str) -> Iterator[None]:
-    """End the command with the message `failure: reason` if the block raises a `RegistryError`."""
+    """End the command with the message `failure: reason` if the block raises a `RegistryError`.
+
+    A write whose answer was lost is not called a failure, because it may have taken effect.
+    """
     try:
         yield
     except RegistryError as error:
+        if hint := check_hint(error):
+            raise CommandError(f"Error! The outcome is unknown: {error}{hint}") from error
         raise CommandError(f"{failure}: {error}") from error
 
 

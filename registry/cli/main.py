@@ -15,7 +15,9 @@ from registry.cli.command import (
     UsageError,
     usage_line,
 )
+from registry.cli.lost_writes import check_hint
 from registry.cli.output import drop_output, fill_closed_streams, warn, write_utf8
+from registry.cli.selecting import flags_to_parse
 from registry.cli.table import COMMANDS, EVERYDAY, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
 from registry.values.text.goflags import FlagError, HelpWanted, MisplacedFlag, parse_flags
@@ -48,7 +50,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from registry.cli.denials import connection_hint, explain_error
 
         text = str(error) if isinstance(error, CommandError) else f"Error: {error}"
-        warn(text + connection_hint(error))
+        hint = check_hint(error) or connection_hint(error)
+        warn(text if hint in text else text + hint)
         explain_error(error)
         return 1
     except BrokenPipeError:
@@ -60,7 +63,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         warn(f"Error: {path}{error.strerror or error}")
         drop_output()
         return 1
-    except KeyboardInterrupt:
+    except KeyboardInterrupt as error:
+        if hint := check_hint(error):
+            warn(f"Interrupted after the request was sent; the change may have been made{hint}")
         return 130
 
 
@@ -131,7 +136,7 @@ def run(command: CommandSpec, words: Sequence[str]) -> int:
         if command.raw:
             return command.run(Invocation(command, parse_flags((), ()), list(words))) or 0
         flags = parse_flags(
-            command.all_flags,
+            flags_to_parse(command),
             words,
             anywhere=command.flags_anywhere,
             strict=not command.takes_program,

@@ -50,7 +50,12 @@ def run_command(found: CliCommand, words: list[str]) -> int:
     except SystemExit as end:
         return 1 if end.code else 0  # argparse has printed the help
     given = vars(parsed)
-    with _environment({name: given.pop(name) for name in _VARIABLES.values() if name in given}):
+    variables = {name: given.pop(name) for name in _VARIABLES.values() if name in given}
+    if variables.get(_VARIABLES["token"]):  # the flag beats a token file from the environment
+        variables = (
+            dict.fromkeys((_VARIABLES["token-file"], "CONSUL_HTTP_TOKEN_FILE"), "") | variables
+        )
+    with _environment(variables):
         return found.run(parsed)
 
 

@@ -15,6 +15,7 @@ from urllib.parse import urlencode
 
 from registry.client.connector import AgentUnreachable, Connector, Settings, environment, token_of
 from registry.client.event_stream import StreamEvent, read_events
+from registry.client.outcomes import MAYBE_DONE, is_refusal, is_write
 from registry.errors import RegistryError, Rejected, RemoteProtocolError
 from registry.runtime.backoff import retry_pause_s
 from registry.values.text.paths import key_path
@@ -53,14 +54,23 @@ class ApiError(Rejected):
     """
 
     def __init__(
-        self, status: int, text: str, denial: str = "", *, headers: Mapping[str, str] | None = None
+        self,
+        status: int,
+        text: str,
+        denial: str = "",
+        *,
+        headers: Mapping[str, str] | None = None,
+        lost_write: str = "",
     ) -> None:
         self.status = status
+        #: The path of the request if it was a write that may have taken effect; otherwise "".
+        self.lost_write = lost_write
         self.text = text
         self.headers = headers or {}  # names in lower case
         self.denial = denial or self.headers.get(_DENIED, "")
         self.api_code = self.headers.get(_ERROR, "")
-        super().__init__(f"Unexpected response code: {status} ({text})")
+        doubt = f"; {MAYBE_DONE}" if lost_write else ""
+        super().__init__(f"Unexpected response code: {status} ({text}){doubt}")
 
     @property
     def is_transient(self) -> bool:
@@ -181,7 +191,9 @@ class Client:
                 break
             time.sleep(pause_s)
         if response.status not in accept:
-            raise ApiError(response.status, response.text, headers=response.headers)
+            status, text = response.status, response.text
+            is_lost = is_write(method, target) and not is_refusal(status, text, received)
+            raise ApiError(status, text, headers=received, lost_write=path if is_lost else "")
         if self._on_incomplete is not None and response.incomplete:
             self._on_incomplete(response.incomplete)
         return response

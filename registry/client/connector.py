@@ -10,6 +10,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any, BinaryIO, NamedTuple, override
 from urllib.parse import quote, urlsplit
 
+from registry.client.outcomes import MAYBE_DONE, is_write
 from registry.errors import ConfigError, Unavailable
 from registry.redaction import INVALID_URL, redact_url
 from registry.runtime.network_defaults import keep_alive, trusting_context
@@ -31,12 +32,25 @@ def environment(name: str, environ: Mapping[str, str] = os.environ) -> str:
 class AgentUnreachable(Unavailable):
     """The connection to the agent failed or broke; `reason` comes from the operating system."""
 
-    def __init__(self, method: str, url: str, reason: str, *, refused: bool = False) -> None:
+    def __init__(
+        self, method: str, url: str, reason: str, *, refused: bool = False, lost_write: str = ""
+    ) -> None:
         """`refused`: the host answered, but no program listens at the address."""
         self.refused = refused
+        #: The path of the request if it was a write that may have taken effect; otherwise "".
+        self.lost_write = lost_write
         self.url = url
         self.reason = reason
-        super().__init__(f'{method.capitalize()} "{url}": {reason}')
+        doubt = f"; {MAYBE_DONE}" if lost_write else ""
+        super().__init__(f'{method.capitalize()} "{url}": {reason}{doubt}')
+
+
+class WriteInterrupted(KeyboardInterrupt):
+    """Ctrl-C came after a write to the path `lost_write` was sent, and before its answer."""
+
+    def __init__(self, lost_write: str) -> None:
+        self.lost_write = lost_write
+        super().__init__(MAYBE_DONE)
 
 
 class Settings(NamedTuple):
@@ -77,12 +91,19 @@ class Connector:
     ) -> Iterator[http.client.HTTPResponse]:
         """Yield the response on a new connection. Raises `AgentUnreachable`, even while reading."""
         with closing(self._connection(timeout)) as connection:
+            lost_write = ""
             try:
                 all_headers = {**self._headers, **(headers or {})}
+                connection.connect()
+                lost_write = target.partition("?")[0] if is_write(method, target) else ""
                 connection.request(method, self._prefix + target, body, all_headers)
                 yield connection.getresponse()
             except (OSError, http.client.HTTPException) as error:
-                raise self._unreachable(method, target, error) from error
+                raise self._unreachable(method, target, error, lost_write) from error
+            except KeyboardInterrupt as error:
+                if lost_write:
+                    raise WriteInterrupted(lost_write) from error
+                raise
 
     def _connection(self, timeout: float | None) -> http.client.HTTPConnection:
         if self._unix:
@@ -92,7 +113,12 @@ class Connector:
             return _TlsConnection(parts.netloc, timeout, self._settings)
         return _TcpConnection(parts.netloc, timeout=timeout)
 
-    def _unreachable(self, method: str, target: str, error: Exception) -> AgentUnreachable:
+    def _unreachable(
+        self, method: str, target: str, error: Exception, lost_write: str
+    ) -> AgentUnreachable:
+        # In TLS 1.3, we learn only after sending that the agent has refused our certificate.
+        if isinstance(error, ssl.SSLError) and "ALERT" in str(error):
+            lost_write = ""
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         if isinstance(error, ConnectionRefusedError | FileNotFoundError | PermissionError):
             place = f"unix {self._unix}" if self._unix else f"tcp {urlsplit(self.url).netloc}"
@@ -102,7 +128,9 @@ class Connector:
         # In error messages, a Unix socket's path takes the place of the host.
         url = f"http://{quote(self._unix, safe='')}" if self._unix else self.url
         refused = isinstance(error, ConnectionRefusedError)
-        return AgentUnreachable(method, url + target, reason, refused=refused)
+        return AgentUnreachable(
+            method, url + target, reason, refused=refused, lost_write=lost_write
+        )
 
 
 def _parse_address(address: str) -> tuple[str, str]:
@@ -135,8 +163,11 @@ def _parse_address(address: str) -> tuple[str, str]:
 
 
 def token_of(settings: Settings) -> str:
-    """Return the token to send with requests, or "". Raises `ConfigError`."""
-    token_file = settings.token_file or environment("HTTP_TOKEN_FILE")
+    """Return the token to send with requests, or "". Raises `ConfigError`.
+
+    A setting beats a variable. Between two settings or two variables, the file wins.
+    """
+    token_file = settings.token_file or ("" if settings.token else environment("HTTP_TOKEN_FILE"))
     token = settings.token or environment("HTTP_TOKEN")
     if token_file:
         try:

@@ -33,7 +33,7 @@ from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
 from registry.values.definitions import WatchDefinition
 from registry.values.text.quote import quote
-from registry.values.watch_types import encode, for_handler
+from registry.values.watch_types import encode, for_handler, reencode
 
 #: Watch type -> the function that converts one item of the result to its API object.
 _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
@@ -76,7 +76,7 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
 
 def _configuration_data(configuration: Configuration) -> WatchData:
     values = json.loads(configuration.body)
-    data = WatchData(encode(values).encode())
+    data = WatchData(reencode(configuration.body).encode())
     data.values = values
     data.configuration = configuration
     return data

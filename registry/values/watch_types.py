@@ -181,3 +181,10 @@ def encode(data: Any, *, indent: int | str | None = None) -> str:
     separators = (",", ": ") if indent else (",", ":")
     text = json.dumps(data, indent=indent, separators=separators, ensure_ascii=False)
     return text.translate(_ESCAPED)
+
+
+def reencode(document: bytes, *, indent: int = 0) -> str:
+    """Lay out a JSON document like `encode`. Its numbers stay as written, such as `19.90`."""
+    import msgspec  # imported here: not every command needs it
+
+    return msgspec.json.format(document, indent=indent or -1).decode().translate(_ESCAPED)

@@ -503,6 +503,23 @@
           stdout: []
           stderr: ['Error! This agent has no service with the ID: ${p}-none']
 
+- what: The commands that delete an ACL object, a configuration entry or a gossip key fail if it does not exist
+  why: A token that is given by its secret, or mistyped, would seem revoked
+  cases:
+    cla-policy:
+      9:
+        expect:
+          exit: 1
+          stdout: []
+          stderr: ['Error! Nothing was deleted: no policy has this ID; see `PROGRAM acl policy list`']
+
+- what: The flag `-token` beats `CONSUL_HTTP_TOKEN_FILE`
+  why: A flag beats a variable, as in today's Consul
+  cases:
+    clt-first:
+      11:
+        expect: {exit: 0, stdout: [x], stderr: []}
+
 - what: A wrong flag or a missing argument gets one line, which says what to write and where the help is, instead of the help
   why: The help pushes the mistake off the screen
   cases:
@@ -604,8 +621,6 @@
       9:
         expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
       10:
-        expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
-      11:
         expect: {exit: 1, stdout: [], stderr: ['Error querying PROGRAM agent: Unexpected response code: 403 (Permission denied)']}
     clt-lock:
       7:

@@ -12,7 +12,7 @@ import httpx
 import msgspec
 
 from . import environment, forks
-from .errors import Closed, Forked, NotApplied, Refused, RegistryError, Unavailable
+from .errors import Closed, Forked, NotApplied, OutcomeUnknown, Refused, RegistryError, Unavailable
 from .tasks import logger
 from .timing import api_duration, now, pause
 
@@ -33,6 +33,8 @@ REQUESTS_MAX = 16
 
 #: Texts of errors that are not worth a retry, although the API returns them with status 500.
 _PERMANENT = ("Invalid Session TTL", "No path to datacenter")
+#: An agent sends this header with every response. A proxy's own error page lacks it.
+_AGENTS_HEADER = "x-consul-default-acl-policy"
 _NOT_MODIFIED = 304
 _FORBIDDEN = 403
 _NO_LEADER = "the agent has no contact with a leader"
@@ -147,11 +149,14 @@ class Connection:
             ) from error
         except (httpx.RequestError, OSError) as error:
             reason = str(error) or type(error).__name__
-            raise Unavailable(f"no answer from the agent at {self.address}: {reason}") from error
+            raise _unanswered(
+                method, f"no answer from the agent at {self.address}: {reason}"
+            ) from error
         status = response.status_code
         if response.is_success or status in accept or (etag and status == _NOT_MODIFIED):
             return response
-        raise status_error(response)
+        failure = status_error(response)
+        raise _unanswered(method, str(failure)) if _is_lost(response) else failure
 
     async def _exchange(self, request: httpx.Request) -> httpx.Response:
         task = asyncio.current_task()
@@ -183,19 +188,34 @@ class Connection:
         retried = Unavailable if is_repeatable or method == "GET" else NotApplied
         deadline = now() + self.timeout_s
         failures = itertools.count(1)
+        lost: OutcomeUnknown | None = None  # a later refusal does not undo an earlier attempt
         while True:
             try:
                 async with self._requests:
                     response = await self.send(method, path, parameters, body, accept=accept)
             except retried as error:
+                lost = error if isinstance(error, OutcomeUnknown) else lost
                 if now() >= deadline:
-                    raise Unavailable(str(error)) from None  # the text names the cause
+                    raise lost or Unavailable(str(error)) from None  # the text names the cause
                 self._outage.begin(error)
                 asked_s = _asked_pause_s(error)
             else:
                 self._outage.end()
                 return response
             await pause(next(failures), deadline - now(), asked_s)
+
+
+def _unanswered(method: str, text: str) -> Unavailable:
+    if method == "GET":
+        return Unavailable(text)
+    return OutcomeUnknown(f"{text}; the change may have been made, so read it before you repeat it")
+
+
+def _is_lost(response: httpx.Response) -> bool:
+    """Whether an error comes from a proxy, or from an agent that has itself lost the answer."""
+    is_from_proxy = response.status_code > 501 and _AGENTS_HEADER not in response.headers
+    is_admitted = "outcome unknown" in response.text or response.text.startswith("internal error")
+    return is_from_proxy or (response.status_code >= 500 and is_admitted)
 
 
 def _asked_pause_s(error: RegistryError) -> float:

@@ -2,7 +2,7 @@
 
 import re
 from pathlib import PurePath
-from typing import Any, cast
+from typing import Any, cast, override
 
 import msgspec
 
@@ -29,18 +29,37 @@ def validate_type(into: type[Any]) -> None:
 def convert[T](body: bytes, into: type[T]) -> T:
     """Convert JSON to `into`, parsing strings where it expects numbers, booleans or paths.
 
-    Raises `ConfigRejected`, whose text names the field but not its value.
+    A `Decimal` gets the digits as they are written. Raises `ConfigRejected`, whose text names the
+    field but not its value.
     """
     try:
-        document = msgspec.json.decode(body)
         if hasattr(into, "model_validate"):
-            return cast("T", cast("Any", into).model_validate(document))
-        return msgspec.convert(document, into, strict=False, dec_hook=_as_path)
+            return cast("T", cast("Any", into).model_validate(_for_pydantic(body, into)))
+        return msgspec.json.Decoder(into, strict=False, dec_hook=_as_path, float_hook=float).decode(
+            body
+        )
     except Exception as error:  # the application's validators may raise anything
         reason = _QUOTED.sub("'…'", _describe(error))[:REASON_CHARACTERS_MAX]
         kind, setting = _classify(error)
     # Raised outside the handler: the original error may show a secret in a traceback.
     raise ConfigRejected(f"does not fit {name_of(into)}: {reason}", kind, setting)
+
+
+class _WrittenFloat(float):
+    """A number that remembers its text, from which pydantic makes a `Decimal`."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    @override
+    def __str__(self) -> str:
+        return self._text
+
+
+def _for_pydantic(body: bytes, model: type[Any]) -> Any:
+    # Other models get plain floats, because some encoders refuse a subclass.
+    has_decimal = "'type': 'decimal'" in repr(getattr(model, "__pydantic_core_schema__", ""))
+    return msgspec.json.Decoder(float_hook=_WrittenFloat if has_decimal else float).decode(body)
 
 
 def _as_path(wanted: type[Any], value: object) -> object:

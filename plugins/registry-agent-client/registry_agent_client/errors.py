@@ -8,7 +8,11 @@ class RegistryError(Exception):
 
 
 class Unavailable(RegistryError):
-    """The agent does not answer, or has no leader. A write may have been applied all the same."""
+    """The agent does not answer, or has no leader."""
+
+
+class OutcomeUnknown(Unavailable):
+    """A write was sent, and its answer was lost. It may have been applied."""
 
 
 class NotApplied(Unavailable):

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from registry.cli.command import CommandError, Invocation, UsageError, fails_as, read_data
+from registry.cli.deleting import may_exist
 from registry.client import key_path
 from registry.errors import NotFound, Rejected
 from registry.values.text.goflags import Flag, switch
@@ -96,7 +97,13 @@ class AclObjectKind:
     def delete(self, call: Invocation, key: str) -> None:
         call.validate_argument_count(0)
         with fails_as(f'Error deleting {self.noun} "{key}"'):
+            is_known = may_exist(call.client, self.path(key))
             call.client.delete(self.path(key))
+        if not is_known:  # do not repeat the key, which may be a token's secret
+            raise CommandError(
+                f"Error! Nothing was deleted: no {self.noun} has this {self.id_field}; "
+                f"see `registry acl {self.noun.replace(' ', '-')} list`"
+            )
         print(f'{self.noun.capitalize()} "{key}" deleted successfully')
 
     def kept_fields(self, call: Invocation, key: str) -> Fields:

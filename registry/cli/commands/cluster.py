@@ -16,6 +16,7 @@ from registry.cli.command import (
     fails_as,
     validate_pattern,
 )
+from registry.cli.lost_writes import lost_write
 from registry.cli.output import STATUS_NAMES, print_json, table, warn
 from registry.cli.processes import ended_by_signals
 from registry.cli.responses import decode
@@ -126,14 +127,18 @@ def join(call: Invocation) -> None:
     if not call.arguments:
         raise UsageError("At least one address to join must be specified.")
     joined = 0
+    lost = None
     for address in call.arguments:
         path = key_path("/v1/agent/join", address)
         try:
             call.client.put(path, {"wan": "1" if call["wan"] else None})
         except RegistryError as error:
             warn(f"Error joining address '{address}': {error}")
+            lost = error if lost_write(error) else lost
         else:
             joined += 1
+    if lost and not joined:
+        raise CommandError("Error! The outcome is unknown") from lost
     if not joined:
         raise CommandError("Failed to join any nodes.")
     print(f"Successfully joined cluster by contacting {joined} nodes.")

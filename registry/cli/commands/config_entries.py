@@ -13,6 +13,7 @@ from registry.cli.command import (
     fails_as,
     file_fails_as,
 )
+from registry.cli.deleting import may_exist
 from registry.cli.output import print_json
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
@@ -100,9 +101,13 @@ def delete(call: Invocation) -> None:
     if call["cas"] != bool(call["modify-index"]):
         raise CommandError("Must specify both -cas and a -modify-index above 0, or neither")
     parameters = {"cas": call["modify-index"] or None}
+    path = key_path("/v1/config", kind, name)
     with fails_as(f"Error deleting config entry {kind}/{name}"):
-        if call.client.delete(key_path("/v1/config", kind, name), parameters).json() is False:
+        is_known = may_exist(call.client, path)
+        if call.client.delete(path, parameters).json() is False:
             raise CommandError(f"Config entry not deleted: {kind}/{name}")
+    if not is_known:
+        raise CommandError(f"Error! Nothing was deleted: there is no config entry {kind}/{name}")
     print(f"Config entry deleted: {kind}/{name}")
 
 
@@ -136,26 +141,24 @@ def write(call: Invocation) -> None:
     kind = _field(entry, "kind")
     name = _field(entry, "name")
     parameters = {"cas": call["modify-index"] if call["cas"] else None}
-    try:
-        done = call.client.put("/v1/config", parameters, json_body=entry).json()
-    except RegistryError as error:
-        raise _write_failure(f"{kind}/{name}", error) from error
+    with fails_as(f"Error writing config entry {kind}/{name}"):
+        try:
+            done = call.client.put("/v1/config", parameters, json_body=entry).json()
+        except ApiError as error:
+            if error.text.startswith(_UNREADABLE):
+                raise _decoding_failure(error) from error
+            raise
     if not done:
         raise CommandError(f"Config entry not updated: {kind}/{name}")
     print(f"Config entry written: {kind}/{name}")
 
 
-def _write_failure(entry: str, error: RegistryError) -> CommandError:
-    """Convert the agent's error to a `CommandError`.
-
-    A decoding error is worded as if this command had found it, because scripts expect that text.
-    """
-    if isinstance(error, ApiError) and error.text.startswith(_UNREADABLE):
-        reason = error.text.removeprefix(_UNREADABLE)
-        if reason.startswith("invalid config key "):
-            reason = f"1 error occurred:\n\t* {reason}\n\n"
-        return CommandError(f"Failed to decode config entry input: {reason}")
-    return CommandError(f"Error writing config entry {entry}: {error}")
+def _decoding_failure(error: ApiError) -> CommandError:
+    """Word the agent's error as if this command had found it, because scripts expect that text."""
+    reason = error.text.removeprefix(_UNREADABLE)
+    if reason.startswith("invalid config key "):
+        reason = f"1 error occurred:\n\t* {reason}\n\n"
+    return CommandError(f"Failed to decode config entry input: {reason}")
 
 
 def _entry(argument: str) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from typing import Any
 
 from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, command, fails_as
 from registry.cli.output import print_json, say_outline
+from registry.errors import RegistryError
 from registry.values.text.goflags import Flag, integer, switch
 
 PATH = "/v1/operator/keyring"
@@ -62,7 +63,17 @@ def keyring(call: Invocation) -> None:
         else:
             method, about = _CHANGES[action]
             say_outline(about)
+            is_known = action != "remove" or _may_be_installed(call, call[action])
             call.client.request(method, PATH, parameters, json_body={"Key": call[action]})
+            if not is_known:
+                raise CommandError("Error! Nothing was removed: no agent has this key; see -list")
+
+
+def _may_be_installed(call: Invocation, key: str) -> bool:
+    try:
+        return any(key in pool["Keys"] for pool in call.client.get(PATH).json())
+    except RegistryError:  # the removal reports it
+        return True
 
 
 def _list(call: Invocation, parameters: dict[str, Any], field: str, what: str) -> None:

@@ -158,6 +158,8 @@ def rollback(call: Invocation) -> None:
     asked |= {"recurse": recurse, "to": _point(call.arguments[1])}
     answer = _request(call, "PUT", path, asked, "Error rolling back").json()
     outcome = decode(answer, KeyRollbackObject)
+    if not (outcome.operations or outcome.left):
+        _validate_selection(call, "rolled back", "POINT")
     if call.wants_json:
         print_json(answer)
         return
@@ -173,6 +175,20 @@ def rollback(call: Invocation) -> None:
     print(f"{start} {_count(changed, 'key')}{end}" if changed or left else "Nothing differs")
 
 
+def _validate_selection(call: Invocation, undone: str, *others: str) -> None:
+    """Raise `CommandError` if the argument selects no key that has versions."""
+    path, recurse = _keys(call, "/v1/history", *others)
+    answer = _request(call, "GET", path, {"recurse": recurse, "limit": 1}, f"Nothing was {undone}")
+    page = decode(answer.json(), KeyHistoryObject)
+    if page.versions:
+        return
+    name = call.arguments[0]
+    remedy = "" if recurse else f"; for the keys of a folder, write {name}/"
+    if not page.kept:
+        remedy = "; the servers keep versions only for the prefixes in kv_versions.prefixes"
+    raise CommandError(f"Error! Nothing was {undone}: there are no versions of {name}{remedy}")
+
+
 def _count(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
@@ -185,5 +201,6 @@ def purge(call: Invocation) -> None:
     path, recurse = _keys(call, "/v1/history")
     asked = {"recurse": recurse, "reason": call["reason"] or None}
     answer = _request(call, "DELETE", path, asked, "Error purging").json()
-    erased = decode(answer, PurgeObject).versions
+    if not (erased := decode(answer, PurgeObject).versions):
+        _validate_selection(call, "erased")
     print(f"Success! Erased the values of {_count(erased, 'version')}")

@@ -57,7 +57,7 @@ def exec_(call: Invocation) -> int:
     filters = validated_filters(call)
     started = time.monotonic()
     try:
-        with ended_by_signals(), _session(call) as lease:
+        with fails_as("Failed to run the command"), ended_by_signals(), _session(call) as lease:
             session_id = lease.session_id
             prefix = f"{call['prefix']}/{session_id}"
             call.explain(f"Created remote execution session: {session_id}")
@@ -76,8 +76,6 @@ def exec_(call: Invocation) -> int:
             finally:
                 with contextlib.suppress(RegistryError):
                     call.client.delete(key_path("/v1/kv", prefix + "/"), {"recurse": True})
-    except RegistryError as error:
-        raise CommandError(f"Failed to run the command: {error}") from error
     except KeyboardInterrupt:
         return 1  # the job is deleted, so the nodes stop its command
     print(f"{results.exited} / {results.acked} node(s) completed / acknowledged")

@@ -6,9 +6,9 @@ from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.commands.plugins import brief_plugin_errors
+from registry.cli.deleting import may_exist
 from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
-from registry.errors import RegistryError
 from registry.plugins import Plugins
 from registry.values.text.goflags import Flag, integer, pairs_flag
 
@@ -62,7 +62,7 @@ def deregister(call: Invocation) -> None:
     for name, service_id in found:
         # Existing scripts expect "registering" here, and an empty name with -id.
         with fails_as(f'Error registering service "{name}"'):
-            is_known = _may_exist(call, service_id)
+            is_known = may_exist(call.client, key_path("/v1/agent/service", service_id))
             try:
                 call.client.put(key_path("/v1/agent/service/deregister", service_id))
             except ApiError as error:
@@ -75,15 +75,6 @@ def deregister(call: Invocation) -> None:
         print(f"Deregistered service: {service_id}")
     if unknown:
         raise CommandError(f"Error! This agent has no service with the ID: {', '.join(unknown)}")
-
-
-def _may_exist(call: Invocation, service_id: str) -> bool:
-    """Return False if the agent has no such service. Deregistering it would succeed silently."""
-    try:
-        call.client.get(key_path("/v1/agent/service", service_id))
-    except RegistryError as error:
-        return not (isinstance(error, ApiError) and error.status == 404)
-    return True
 
 
 def _from_flags(call: Invocation, addresses: dict[str, Any]) -> dict[str, Any]:

@@ -45,6 +45,7 @@ from registry.values.watch_types import (
     endpoint,
     for_handler,
     needs_nodes,
+    reencode,
     watch_error,
 )
 
@@ -161,7 +162,10 @@ def _watch_view(call: Invocation) -> None:
                 warn(warning)
             if answer.incomplete:
                 _warn_of_permissions(call)
-            print(encode(_data(kind, answer), indent=4))
+            if kind == "appconfig":
+                print(reencode(answer.body, indent=4))
+            else:
+                print(encode(_data(kind, answer), indent=4))
 
 
 def _validate_connection(call: Invocation) -> None:
@@ -275,7 +279,7 @@ def _run_on_change(
         index = 0 if went_back else max(1, answer.index)  # with index 0, a read does not block
         if problem:
             continue
-        text = encode(data)
+        text = reencode(answer.body) if kind == "appconfig" else encode(data)
         changed = bool(data) or last is None if kind == "event" else text != last
         if changed:
             _run_child(call, text, answer.index)

@@ -43,9 +43,9 @@ from registry.values.text.goflags import Flag, switch, unsigned
 CLOCK_SKEW_S = 60
 
 _TARGET = (
-    Flag("id", "Only the instance of SERVICE with this ID.", default="", once=True),
-    Flag("node", "The instances on this node.", default="", metavar="name", once=True),
-    Flag("zone", "The instances in this zone.", default="", metavar="name", once=True),
+    Flag("id", "Only the instance of SERVICE with this ID.", default=""),
+    Flag("node", "The instances on this node.", default="", metavar="name"),
+    Flag("zone", "The instances in this zone.", default="", metavar="name"),
 )
 _REASON = Flag("reason", "Shown in lists, and on the timeline.", default="")
 _DRAIN_FLAGS = (
@@ -263,10 +263,6 @@ def _target(call: Invocation) -> Target:
     call.validate_argument_count(1)
     if call.arguments == [""]:
         raise CommandError("The name of the service is empty")
-    # Reject empty values: `-id=$UNSET` in a script must not select the whole service.
-    for flag in _TARGET:
-        if flag.name in call.flags.given and not call[flag.name]:
-            raise CommandError(f"The value of -{flag.name} is empty")
     service = call.arguments[0] if call.arguments else ""
     target = Target(service, call["id"], call["node"], call["zone"])
     if not target.service and (target.service_id or not (target.node or target.zone)):

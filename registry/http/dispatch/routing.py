@@ -16,6 +16,7 @@ import msgspec
 from registry import characters
 from registry.http.api import HTML_TYPE, ApiResponse, Handler, Route, Routes, decode_path
 from registry.http.operations import Operation
+from registry.http.requests.undeclared import with_parameter_check
 from registry.http.responses.public_paths import reference
 
 #: Order of methods in `Allow`.
@@ -75,7 +76,7 @@ class Router:
     def include(self, table: Routes) -> None:
         for pattern, routes in table.table.items():
             for method, route in routes.items():
-                self.add(method, pattern, route)
+                self.add(method, pattern, with_parameter_check(method, pattern, route))
 
     def add(self, method: str, pattern: str, route: Route) -> None:
         endpoint = self._patterns.setdefault(pattern, RoutedPattern(pattern, {}, {}))

@@ -95,7 +95,8 @@ class Flag(NamedTuple):
     `convert` converts the text to the flag's value, and raises `ValueError` with a short reason.
     With `boolean` as `convert`, the flag is a switch. `metavar` represents the value in the help
     text. Flags with the same `into` share one list of values, which keeps the order between them.
-    With `once`, a second use is an error and does not replace the first.
+    With `once`, a second use is an error and does not replace the first. With `needs_value`, an
+    empty value is an error.
     """
 
     name: str
@@ -106,6 +107,7 @@ class Flag(NamedTuple):
     metavar: str = "value"
     into: str = ""
     once: bool = False
+    needs_value: bool = False
 
     @property
     def place(self) -> str:
@@ -190,6 +192,8 @@ def parse_flags(
                 value = rest.pop(0)
             else:
                 raise FlagError(f"flag needs an argument: -{name}")
+        if flag.needs_value and not value.strip():
+            raise FlagError(f"The value of -{name} is empty")
         converted = _convert(flag, value)
         if flag.repeat:
             values[flag.place].append(converted)

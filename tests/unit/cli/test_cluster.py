@@ -330,7 +330,7 @@ def test_keys_are_changed(
 ) -> None:
     stub.answer(f"{method} /v1/operator/keyring", b"")
     assert cli("keyring", f"{flag}={KEY}") == (0, f"{message}\n", "")
-    assert stub.requests[0].body == f'{{"Key": "{KEY}"}}'.encode()
+    assert stub.requests[-1].body == f'{{"Key": "{KEY}"}}'.encode()
 
 
 @pytest.mark.parametrize(

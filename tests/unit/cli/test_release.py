@@ -29,7 +29,8 @@ def registry(registry: RunCommand, tmp_path: Path) -> RunCommand:
     """The tests share an agent, so each directory is a repository of its own."""
 
     def run(*words: str, stdin: bytes = b"") -> Any:
-        if words[:2] in (("release", "plan"), ("release", "apply")):
+        is_named = any(word.startswith("-repository") for word in words)
+        if words[:2] in (("release", "plan"), ("release", "apply")) and not is_named:
             words = (*words[:2], f"-repository={tmp_path.name}", *words[2:])
         return registry(*words, stdin=stdin)
 

@@ -142,6 +142,9 @@ _FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED, _EXPAND, _SKIP_NULLS)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
 _OWN_NAMES: Final = {each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT)} | _FORM_NAMES
 _MISSPELT: Final = ErrorResponse(400, "unknown parameter: …; did you mean …?")
+_NO_PAST: Final = ErrorResponse(
+    400, "?… cannot choose a release; `registry release export` writes an earlier one"
+)
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
@@ -153,7 +156,7 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
 @routes.get(
     "/v1/appconfig/",
     *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, *INVALID_NAMES),
-    *(*_FORM, _KNOWN, _MISSPELT),
+    *(*_FORM, _KNOWN, _MISSPELT, _NO_PAST),
     SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
     ErrorResponse(403, "Permission denied: the token may not read …"),
@@ -172,6 +175,8 @@ async def configuration(request: ApiRequest) -> ApiResponse:
     # Other unknown parameters are ignored: clients add Consul's, and random ones against caches.
     for name in request.query.names:
         meant = name.lower().removesuffix("[]").removesuffix("s")
+        if meant in ("release", "commit"):
+            raise _NO_PAST.error(name)
         if name not in _OWN_NAMES and meant in _OWN_NAMES:
             raise _MISSPELT.error(name, meant)
     selection = Selection.parse(
