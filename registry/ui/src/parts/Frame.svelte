@@ -59,7 +59,7 @@
 <svelte:window {onkeydown} />
 <a class="skip" href="#content" inert={isCovered} onclick={(event) => { event.preventDefault(); document.getElementById("content")?.focus(); }}>{t("skip")}</a>
 <div class="frame">
-  <aside class:open={menuIsOpen}>
+  <aside class={{ open: menuIsOpen }}>
     <div class="top">
       <a class="logo" href={router.to("overview")} aria-label="registry">
         <svg viewBox="0 0 32 32" width="32" height="32" aria-hidden="true">

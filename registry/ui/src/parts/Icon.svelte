@@ -48,7 +48,7 @@
   const { name, size = 18, filled = false }: { name: IconName; size?: number; filled?: boolean } = $props();
 </script>
 
-<svg viewBox="0 0 20 20" width={size} height={size} aria-hidden="true" class:filled>
+<svg viewBox="0 0 20 20" width={size} height={size} aria-hidden="true" class={{ filled }}>
   <path d={ICONS[name]} />
 </svg>
 

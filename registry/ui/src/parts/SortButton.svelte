@@ -20,8 +20,8 @@
   );
 </script>
 
-<button class:isNumber class:isChosen aria-label={name} title={name} onclick={() => router.filter("sort", next)}>
-  {column.title}{#if isChosen}<span class:up={!now.isReversed}><Icon name="down" size={12} /></span>{/if}
+<button class={{ isNumber, isChosen }} aria-label={name} title={name} onclick={() => router.filter("sort", next)}>
+  {column.title}{#if isChosen}<span class={{ up: !now.isReversed }}><Icon name="down" size={12} /></span>{/if}
 </button>
 
 <style>

@@ -8,7 +8,7 @@
 
 <ol aria-live="polite">
   {#each toasts as toast (toast.id)}
-    <li class:problem={toast.isProblem}>
+    <li class={{ problem: toast.isProblem }}>
       <Icon name={toast.isProblem ? "warning" : "check"} />
       <span>{toast.text}</span>
       <button class="button bare square" aria-label={t("dismiss")} onclick={() => dismiss(toast.id)}>

@@ -43,7 +43,7 @@
     <div role="status">
       {#await answer then found}
         {#each found?.Decisions ?? [] as decision}
-          <p class:allowed={decision.Allowed}><strong>{t(decision.Allowed ? "allowed" : "denied")}</strong> {reasonOf(decision)}</p>
+          <p class={{ allowed: decision.Allowed }}><strong>{t(decision.Allowed ? "allowed" : "denied")}</strong> {reasonOf(decision)}</p>
         {/each}
       {:catch problem}
         <p>{problem.message}</p>

@@ -104,7 +104,7 @@
     </p>
     {#if !app.Known}<p class="faint">{t("readsHead")}</p>{/if}
     {#if app.Behind || heldBy}
-      {@const action = t(heldBy ? "resumeHeld" : "resumeFiles")}
+      {const action = $derived(t(heldBy ? "resumeHeld" : "resumeFiles"))}
       <Notice kind="warn" title={t(heldBy ? "filesHeldTitle" : "behindTitle", { name })}>
         <p>{#if heldBy}{t("filesHeldAbout", { cause: heldBy })}{:else}{t("behindAbout")} <code>registry release plan DIR</code>{/if}</p>
         <button class="button" {@attach guard(rollbackDenial(name))} onclick={() => propose({ app: name, title: action, body: { Resume: name } })}>{action}</button>

@@ -31,7 +31,7 @@
 
 {#each difference.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
 {#each difference.Overrides.filter((each) => each.Action !== "kept") as { Application, Profile, Name, Value, Action }}
-  {@const sentence = Value !== undefined ? Action : Action === "set" ? "secretSet" : Action === "hides" ? "secretHides" : "secretDropped"}
+  {const sentence = $derived(Value !== undefined ? Action : Action === "set" ? "secretSet" : Action === "hides" ? "secretHides" : "secretDropped")}
   <p>{t(sentence, { name: Name, override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })}</p>
 {/each}
 {#if difference.Changes.length >= SEARCH_MIN}

@@ -84,7 +84,7 @@
   <label>{t("profile")}
     <select value={profile} disabled={Boolean(report)} onchange={(event) => router.filter("profile", event.currentTarget.value)}>
       {#each new Set([...profiles.keys(), profile]) as each (each)}
-        {@const n = profiles.get(each)?.length}
+        {const n = $derived(profiles.get(each)?.length)}
         <option value={each}>{n ? t("usedBy", { profile: profileName(each), n }) : profileName(each)}</option>
       {/each}
     </select>

@@ -40,7 +40,7 @@
 
 <Dialog wide title={t("numbered", { number })} bind:open={() => true, (isOpen) => isOpen || close()}>
   {#await loaded then { release, rollouts, approvable, changes }}
-    {@const requester = rollouts.find((each) => each.RequestedBy)?.RequestedBy}
+    {const requester = $derived(rollouts.find((each) => each.RequestedBy)?.RequestedBy)}
     <div class="stack">
       <div>
         <p><strong>{release.Message || t("noMessage")}</strong></p>
@@ -49,7 +49,7 @@
       </div>
       <ul>
         {#each release.Applications.slice(0, LISTED_MAX) as each (each.Application)}
-          {@const rollout = rollouts.find(({ Application }) => Application === each.Application)}
+          {const rollout = $derived(rollouts.find(({ Application }) => Application === each.Application))}
           <li class="row">
             <a href={router.to("applications", each.Application)}>{each.Application}</a>
             <State of={each} />

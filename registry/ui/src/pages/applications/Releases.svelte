@@ -35,8 +35,8 @@
   <div class="card">
     <LongList items={shown} id={(each) => String(each.Number)} label={t("releases")} rowPx={60}>
       {#snippet row(release)}
-        {@const number = String(release.Number)}
-        {@const about = [nameOf(release.Author ?? undefined), release.Commit.replace(/^([\da-f]{8})[\da-f]+/, "$1"), namesOf(release).slice(0, 10).join(", ")]}
+        {const number = $derived(String(release.Number))}
+        {const about = $derived([nameOf(release.Author ?? undefined), release.Commit.replace(/^([\da-f]{8})[\da-f]+/, "$1"), namesOf(release).slice(0, 10).join(", ")])}
         <div class="line">
           <button class="open" onclick={() => router.filter("release", number)}>
             <strong class="faint">#{number}</strong>
@@ -52,7 +52,7 @@
             </span>
           </button>
           {#if isRestorable(release)}
-            {@const title = t("rollBackTo", { number })}
+            {const title = $derived(t("rollBackTo", { number }))}
             <button class="button action" aria-label={title} {@attach guard(rollbackDenial(app))} onclick={() => propose?.({ app, title, body: { Rollback: { Application: app, To: release.Number } } })}>{t("rollBack")}</button>
           {/if}
         </div>

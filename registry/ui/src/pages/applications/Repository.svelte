@@ -34,7 +34,7 @@
   {#if apps.length}
     <LongList items={apps} id={(each) => each.Name} label={t("title")} rowPx={52}>
       {#snippet row(app)}
-        {@const service = services.get(app.Name.toLowerCase())}
+        {const service = $derived(services.get(app.Name.toLowerCase()))}
         <a class="line" href={router.to("applications", app.Name)}>
           <span class="part">
             <strong class="cut">{app.Name}</strong>

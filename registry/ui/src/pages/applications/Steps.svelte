@@ -39,7 +39,7 @@
 </script>
 
 {#each steps as step, at (step.Step)}
-  {@const state = stateOf(step)}
+  {const state = $derived(stateOf(step))}
   <div class={["step", TONES[state]]} role="group" aria-label={t("stepNumber", { step: at + 1 })}>
     <div class="progress">
       <p class="row">
@@ -52,7 +52,7 @@
     </div>
     <ul>
       {#each step.own.slice(0, LISTED_MAX) as each}
-        {@const id = `${each.Node}/${each.Instance}`}
+        {const id = $derived(`${each.Node}/${each.Instance}`)}
         <li class="row">
           <a href={router.to("services", each.Service, { instance: id, open: id })}>{each.Instance}</a>
           <span class="faint">{[each.Node, each.Profiles.join(", "), t(evidenceOf(each))].filter(Boolean).join(" · ")}</span>

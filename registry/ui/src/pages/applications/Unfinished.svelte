@@ -33,7 +33,7 @@
     <header><h2>{t("rollouts")}</h2>{#if all.length > LISTED_MAX}<a class="push small" href={router.to("applications")}>{t("andMore", { n: all.length - LISTED_MAX })}</a>{/if}</header>
     <ul>
       {#each listed.value as rollout (rollout.Application)}
-        {@const step = rollout.Steps.findIndex((each) => each.State === "current") + 1}
+        {const step = $derived(rollout.Steps.findIndex((each) => each.State === "current") + 1)}
         <li class="row">
           <a href={router.to("applications", rollout.Application)}><strong>{rollout.Application} #{rollout.Release}</strong></a>
           <State of={rollout} />

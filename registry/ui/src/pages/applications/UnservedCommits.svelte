@@ -20,7 +20,7 @@
 </script>
 
 {#each heads.value ?? [] as head (head.Repository)}
-  {@const problems = head.Applications.filter(isShown)}
+  {const problems = $derived(head.Applications.filter(isShown))}
   {#if problems.length}
     <Notice kind="warn" title={t("commitNotServed", { commit: head.Commit.slice(0, 8), repository: head.Repository })}>
       {#each problems.slice(0, LISTED_MAX) as { Application, Reason }}

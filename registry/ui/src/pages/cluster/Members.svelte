@@ -51,7 +51,7 @@
   {#if shown.length}
     <LongList items={shown} id={(member) => member.Name} label={t("members")} rowPx={52}>
       {#snippet row(member)}
-        {@const status = statusOf(member)}
+        {const status = $derived(statusOf(member))}
         <div class="member">
           <span class={["status", status]}><i aria-hidden="true"></i>{t(status)}</span>
           <a class="cut" href={router.to("nodes", member.Name)}>{member.Name}</a>

@@ -69,7 +69,7 @@
   </div>
 </section>
 {#if successor}
-  {@const { ID: id, Name: name } = successor}
+  {const { ID: id, Name: name } = $derived(successor)}
   <Confirm danger={false} bind:open={isAsking} title={t("leadAsk", { name })} action={t("lead")} done={t("leads", { name })} run={() => send("POST", "/v1/operator/raft/transfer-leader", { id })}>
     <p>{t("leadAbout")}</p>
   </Confirm>

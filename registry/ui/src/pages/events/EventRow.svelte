@@ -18,7 +18,7 @@
   );
 </script>
 
-<li class:changed={isNew}>
+<li class={{ changed: isNew }}>
   <strong>{event.Name}</strong>
   <div class="payload">
     {#if payload.text}

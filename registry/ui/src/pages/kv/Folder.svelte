@@ -128,12 +128,12 @@
   <div class="card">
     <LongList items={names} id={(each) => each} label={own("inIt", { name: name || t("top") })}>
       {#snippet row(each)}
-        {@const entry = isFolder(each) ? null : previews.of(each)}
+        {const entry = $derived(isFolder(each) ? null : previews.of(each))}
         <a class={["line", changed.has(each) && "changed"]} href={placeOf(each)}>
           <Icon name={isFolder(each) ? "folder" : "file"} />
           <strong class="cut">{lastPart(each)}</strong>
           {#if entry}
-            <code class="cut" class:faint={!entry.Value}>{shown(entry)}</code>
+            <code class={["cut", { faint: !entry.Value }]}>{shown(entry)}</code>
             <small class="faint"><Ago index={entry.ModifyIndex} /></small>
           {/if}
         </a>

@@ -105,8 +105,7 @@
         role="treeitem"
         tabindex="-1"
         href={placeOf(row.name)}
-        class:active={row.name === active}
-        class:folder={row.isFolder}
+        class={{ active: row.name === active, folder: row.isFolder }}
         aria-selected={row.name === name}
         aria-expanded={row.isFolder ? row.isOpen : undefined}
         aria-level={row.level}
@@ -117,7 +116,7 @@
         style:padding-left="{row.level * 0.95 - 0.6}rem"
         onclick={(event) => onclick(event, row)}
       >
-        <span class="arrow" class:open={row.isOpen}>{#if row.isFolder}<Icon name="next" size={14} />{/if}</span>
+        <span class={["arrow", { open: row.isOpen }]}>{#if row.isFolder}<Icon name="next" size={14} />{/if}</span>
         <Icon name={row.isFolder ? "folder" : "file"} size={15} />
         <span class="cut">{row.isFolder ? row.label.slice(0, -1) || "/" : row.label}</span>
       </a>

@@ -55,7 +55,7 @@
   }
 </script>
 
-<div class="panes" class:searching={isSearching && search}>
+<div class={["panes", { searching: isSearching && search }]}>
   <div class="card side">
     <input type="search" placeholder={t("search")} aria-label={t("search")} value={search} {oninput} {onkeydown} {onfocus} />
     {#if search}

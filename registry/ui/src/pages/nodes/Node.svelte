@@ -47,7 +47,7 @@
 <div class="head">
   <h1>{name}</h1>
   {#if node}
-    {@const past = histories.ofInstance(ownChecks(node))}
+    {const past = $derived(histories.ofInstance(ownChecks(node)))}
     <HealthBadge health={healthOf(ownChecks(node))} />
     <span class="faint"><Since {past} /></span>
     <Availability share={past.Availability} isLabelled />

@@ -102,7 +102,7 @@
       </div>
       <LongList items={shown} id={(row) => row.node.Node} label={t("title")}>
         {#snippet row(row)}
-          {@const past = states.get(row.node.Node.toLowerCase())}
+          {const past = $derived(states.get(row.node.Node.toLowerCase()))}
           <a class={["line", nodes.changed.has(row.node.Node.toLowerCase()) && "changed"]} href={router.to("nodes", row.node.Node)}>
             <span class="health"><HealthBadge health={row.health} />{#if past?.Status === row.health}<span class="wide faint small"><Since {past} /></span>{/if}</span>
             <span class="name"><strong class="cut">{row.node.Node}</strong>{#if row.isServer}<small>{t("server")}</small>{/if}<Flapping {past} /></span>

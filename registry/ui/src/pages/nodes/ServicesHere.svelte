@@ -32,7 +32,7 @@
   {#if rows.length}
     <LongList items={rows} id={(row) => row.service.ID} label={t("services")}>
       {#snippet row({ service, checks, health, output })}
-        {@const past = histories.ofInstance(checks)}
+        {const past = $derived(histories.ofInstance(checks))}
         <a class="line" href={router.to("services", service.Service, { open: `${node.Node}/${service.ID}` })}>
           <HealthBadge {health} />
           <span class="name"><strong class="cut">{service.ID}</strong><Kind kind={service.Kind} /><Flapping {past} /></span>

@@ -13,7 +13,7 @@
   <header><h2>{t("sessions")}</h2><span class="faint">{sessions.length || ""}</span></header>
   <ul>
     {#each sessions as session (session.ID)}
-      {@const held = locks(session.ID) ?? NO_LOCKS}
+      {const held = $derived(locks(session.ID) ?? NO_LOCKS)}
       <li>
         <a href={router.to("sessions", "", { session: session.ID })}>{nameOf(session)}</a>
         {#if held.Count}<Keys locks={held} />{:else}<div class="faint small">{t("holdsNothing")}</div>{/if}

@@ -26,16 +26,16 @@
   </header>
   <ul>
     {#each list as server (server.ID)}
-      {@const isBad = isFailing(server) || differs(server)}
+      {const isBad = $derived(isFailing(server) || differs(server))}
       <li>
-        <i class:bad={isBad} aria-hidden="true"></i>
+        <i class={{ bad: isBad }} aria-hidden="true"></i>
         <span class="cut">{server.Name}</span>
         <span class={["role", isBad && "unhealthy"]}>{role(server)}</span>
       </li>
     {/each}
     {#if log}
       <li>
-        <i class:bad={!log.Available} aria-hidden="true"></i>
+        <i class={{ bad: !log.Available }} aria-hidden="true"></i>
         <span class="cut">{logText("title", { engine: log.Engine })}</span>
         <span class={["role", !log.Available && "unhealthy"]}>{logText(log.Available ? "available" : "unavailable")}</span>
       </li>

@@ -29,7 +29,7 @@
     {#if !plugin.Configured}<p class="waiting text">{t("waitingAbout", { name: plugin.Name })}</p>{/if}
     <dl class="figures">
       <div><dt>{t("calls")}</dt><dd>{number(plugin.Calls)}</dd></div>
-      <div><dt>{t("errors")}</dt><dd class:bad={plugin.ErrorCount > 0}>{number(plugin.ErrorCount)}</dd></div>
+      <div><dt>{t("errors")}</dt><dd class={{ bad: plugin.ErrorCount > 0 }}>{number(plugin.ErrorCount)}</dd></div>
       <div><dt>{t("mean")}</dt><dd>{number(meanMs)} ms</dd></div>
       <div><dt>{t("outstanding")}</dt><dd>{number(plugin.Outstanding)}</dd></div>
     </dl>

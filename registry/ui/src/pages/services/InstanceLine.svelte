@@ -29,7 +29,7 @@
 
 <div class={["line", isChanged && "changed"]}>
   <button aria-expanded={isOpen} aria-label={t("unfold", { id: Service.ID, node: Node.Node })} onclick={toggle}>
-    <span class:isOpen><Icon name="next" size={14} /></span>
+    <span class={{ isOpen }}><Icon name="next" size={14} /></span>
   </button>
   <HealthBadge health={row.health} />
   <span class="two">

@@ -39,7 +39,7 @@
     <header><h2>{t("lastReleases", { app })}</h2></header>
     <ul>
       {#each releases as release (release.Number)}
-        {@const number = String(release.Number)}
+        {const number = $derived(String(release.Number))}
         <li class="row">
           <a href={router.to("applications", app, { tab: "releases", release: number })}>{t("release", { number })}</a>
           <time datetime={release.Time}>{moment(Date.parse(release.Time))}</time>

@@ -40,7 +40,7 @@
           <i class={["span", span.tone]} style:left={at(span.fromMs)} style:width="{100 * (share(span.toMs) - share(span.fromMs))}%"></i>
         {/each}
         {#each marks as { entry, tone, rows } (entry.ID)}
-          {@const row = rows.at(-1)!}
+          {const row = $derived(rows.at(-1)!)}
           <i
             class={["mark", tone, pointed && rows.includes(pointed.id) && "pointed"]}
             style:left={at(timeOf(entry))}

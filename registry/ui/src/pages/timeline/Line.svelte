@@ -19,7 +19,7 @@
 
 <li
   id="entry-{row.id}"
-  class:pointed={isPointed}
+  class={{ pointed: isPointed }}
   onpointerenter={() => point(row.id)}
   onpointerleave={() => point("")}
   onfocusin={() => point(row.id)}

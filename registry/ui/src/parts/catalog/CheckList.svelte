@@ -19,8 +19,8 @@
 
 <ul>
   {#each worstFirst(checks) as check (check.CheckID)}
-    {@const past = histories.ofCheck(check)}
-    <li class:changed={marks.has(check.CheckID)}>
+    {const past = $derived(histories.ofCheck(check))}
+    <li class={{ changed: marks.has(check.CheckID) }}>
       <div class="row">
         <HealthBadge health={healthOf([check])} />
         <strong>{check.Name || check.CheckID}</strong>

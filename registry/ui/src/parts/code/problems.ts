@@ -23,13 +23,13 @@ const CHECKS: Record<Format, Check> = {
   yaml: async (text) => {
     const { loadAll, YAMLException } = await import("js-yaml");
     try {
-      loadAll(text, () => {});
+      loadAll(text);
       return null;
     } catch (problem) {
       if (!(problem instanceof YAMLException)) throw problem;
       // Applications may define their own tags.
-      if (problem.reason.startsWith("unknown tag")) return null;
-      return { message: problem.reason, from: problem.mark.position };
+      if (/^unknown \w+ tag/.test(problem.reason)) return null;
+      return { message: problem.reason, from: problem.mark?.position ?? 0 };
     }
   },
   toml: async (text) => {

@@ -1,5 +1,0 @@
-var e=[`json`,`yaml`,`toml`,`plain`],t=32768,n=e=>Uint8Array.from(atob(e??``),e=>e.charCodeAt(0));function r(e){let n=``;for(let r=0;r<e.length;r+=t)n+=String.fromCharCode(...e.subarray(r,r+t));return btoa(n)}var i=e=>new TextEncoder().encode(e);function a(e){try{let t=new TextDecoder(`utf-8`,{fatal:!0,ignoreBOM:!0}).decode(e);return/[\0-\x08\x0e-\x1a\x1c-\x1f]/.test(t)?null:t}catch{return null}}var o={json:`json`,yaml:`yaml`,yml:`yaml`,toml:`toml`};function s(e,t){return o[e.slice(e.lastIndexOf(`.`)+1).toLowerCase()]||(/^\s*[[{]/.test(t)&&c(t)?`json`:/^\s*(\[[\w."-]+\]|[\w."-]+\s*=\s*["'\d[{tf].*)\s*$/m.test(t)&&t.includes(`
-`)?`toml`:/^(---|[\w."-]+:(\s.*)?)$/m.test(t)&&t.trim().includes(`
-`)?`yaml`:`plain`)}function c(e){try{return JSON.parse(e),!0}catch{return!1}}var l=e=>/\r\n/.test(e)&&!/(^|[^\r])\n|\r(?!\n)/.test(e)?`\r
-`:`
-`;function u(e,t){let n=document.createElement(`a`);n.href=URL.createObjectURL(new Blob([t])),n.download=e,n.click(),setTimeout(()=>URL.revokeObjectURL(n.href),1e4)}export{i as a,a as c,u as i,r as n,s as o,n as r,l as s,e as t};
