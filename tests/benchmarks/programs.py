@@ -105,7 +105,7 @@ def build_generator(directory: Path) -> Path:
     """Compile the load generator into `directory` and return its file. Raises MissingProgram."""
     file = directory / "load"
     command = ["go", "build", "-C", str(_LOAD_SOURCES), "-buildvcs=false", "-o", str(file)]
-    _output(command, "the load generator needs Go 1.24 or newer")
+    _output(command, "the load generator needs Go 1.27 or newer")
     return file
 
 

@@ -1,7 +1,8 @@
 module calls
 
-go 1.19
+go 1.27
 
+// The client of Consul 1.8, whose answers we follow. go-latest has the newest one.
 require github.com/hashicorp/consul/api v1.8.1
 
 require (

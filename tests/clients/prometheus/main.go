@@ -9,13 +9,15 @@ import (
 	"context"
 	"encoding/json"
 	"log"
+	"log/slog"
 	"os"
 
-	kitlog "github.com/go-kit/log"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/discovery"
 	"github.com/prometheus/prometheus/discovery/consul"
 	"github.com/prometheus/prometheus/discovery/targetgroup"
-	"gopkg.in/yaml.v2"
+	"go.yaml.in/yaml/v2"
 )
 
 type entry struct {
@@ -30,9 +32,11 @@ func main() {
 	fatal(yaml.UnmarshalStrict(text, &configs))
 	updates := make(chan []*targetgroup.Group)
 	for _, config := range configs {
-		discovery, err := consul.NewDiscovery(config, kitlog.NewLogfmtLogger(os.Stderr))
+		registry := prometheus.NewRegistry()
+		metrics := config.NewDiscovererMetrics(registry, discovery.NewRefreshMetrics(registry))
+		discoverer, err := consul.NewDiscovery(config, slog.Default(), metrics)
 		fatal(err)
-		go discovery.Run(context.Background(), updates)
+		go discoverer.Run(context.Background(), updates)
 	}
 	groups := map[string]*targetgroup.Group{}
 	for update := range updates {
