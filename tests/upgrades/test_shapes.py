@@ -1,7 +1,10 @@
 """What this version stores and sends has the shape of the last release, or a feature level."""
 
 import enum
-from typing import Annotated, Any
+from annotationlib import Format, get_annotations
+from importlib import import_module
+from pkgutil import walk_packages
+from typing import Annotated, Any, TypeAliasType, get_args, get_origin
 
 import msgspec
 import pytest
@@ -10,7 +13,7 @@ from msgspec import UNSET, UnsetType, defstruct
 from registry.state.base import ReadOptions
 from registry.values.fields.bounds import Unsigned
 from registry.values.fields.levels import Advisory, Since
-from support.upgrades.shapes import RECORD, Shapes, differences, present
+from support.upgrades.shapes import RECORD, RETIRED, Shapes, differences, present
 
 GUIDE = 'See "How to extend it" in registry/state/DESIGN.md.'
 
@@ -102,6 +105,56 @@ def test_a_difference_names_its_remedy(kind: str, old: Any, new: Any, remedy: st
     recorded = Shapes.parse(str(Shapes.of({f"{kind} x": old}, 3)))
     found = differences(recorded, Shapes.of({f"{kind} x": new}, 4))
     assert [remedy in error for error in found.values()] == [True] * bool(remedy), found
+
+
+@pytest.mark.parametrize(
+    ("kind", "retired_at", "may_go"),
+    [
+        ("call", 3, True),
+        ("query", 2, True),
+        ("call", 4, False),
+        ("call", None, False),
+        ("table", 3, False),
+        ("command", 3, False),
+    ],
+)
+def test_only_what_is_sent_can_go_and_only_after_one_release(monkeypatch, kind, retired_at, may_go):
+    for place in (f"{kind} x", f"{kind} x, port") if retired_at else ():
+        monkeypatch.setitem(RETIRED, place, retired_at)
+    recorded = Shapes.of({f"{kind} x": OLD}, 3)
+    for roots in ({}, {f"{kind} x": struct(NAME)}):
+        assert bool(differences(recorded, Shapes.of(roots, 4))) != may_go
+
+
+def test_a_retired_field_cannot_leave_the_middle_of_an_array(monkeypatch):
+    monkeypatch.setitem(RETIRED, "call x, name", 3)
+    recorded = Shapes.of({"call x": struct(NAME, PORT, **ARRAY)}, 3)
+    found = differences(recorded, Shapes.of({"call x": struct(PORT, **ARRAY)}, 4))
+    assert "another order" in found["call x"]
+
+
+type Owner = Annotated[str, Since(4)]
+
+
+def aliases_in(hint):
+    own = [hint] if isinstance(get_origin(hint) or hint, TypeAliasType) else []
+    return own + [each for part in get_args(hint) for each in aliases_in(part)]
+
+
+def test_a_type_statement_is_noticed():
+    assert aliases_in(dict[str, Owner | None]) == [Owner]
+    with pytest.raises(TypeError, match="hides feature levels"):
+        Shapes.of({"call x": struct(("owner", Owner, ""))}, 4)
+
+
+def test_no_field_is_behind_a_type_statement():
+    """Gossip's decoder and the search for `Since` read annotations, and stop at such an alias."""
+    for name in ("membership", "raft", "rpc", "calls", "state", "server", "features", "values"):
+        for found in walk_packages(import_module(f"registry.{name}").__path__, f"registry.{name}."):
+            for kind in vars(import_module(found.name)).values():
+                if isinstance(kind, type) and kind.__module__ == found.name:
+                    hints = get_annotations(kind, format=Format.FORWARDREF)
+                    assert not [it for hint in hints.values() for it in aliases_in(hint)], kind
 
 
 @pytest.mark.parametrize("kind", ["command", "query", "call"])

@@ -12,7 +12,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from importlib import import_module
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NamedTuple,
+    TypeAliasType,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 from msgspec.structs import FieldInfo
@@ -81,6 +91,12 @@ OTHER_ROOTS: dict[str, Any] = {
 _KINDS = ("bytes", "table", "row", "command", "query", "call", "options", "envelope")
 _STORED = ("table", "row")
 _UNCHECKED = ("bytes", "envelope")
+#: These are never on a disk. Commands are, in the log.
+_ONLY_SENT = ("query", "call", "options", "envelope")
+
+#: What is only sent can go in two steps. One release stops sending it, and lists its place here
+#: with that release's feature level, as in `{"call facts, probes": 7}`. The next one deletes it.
+RETIRED: dict[str, int] = {}
 
 #: The defaults that `omit_defaults` always leaves out. It compares others by identity.
 _EMPTY = ("None", "False", "True", "0", "''", "b''", "()", "[]", "{}", "UNSET")
@@ -152,6 +168,8 @@ class Shapes:
     def _describe(self, hint: Any) -> str:
         origin = get_origin(hint)
         arguments = get_args(hint)
+        if isinstance(origin or hint, TypeAliasType):
+            raise TypeError(f"`type {hint}` hides feature levels: use a plain assignment")
         if origin is Annotated:
             # A `Meta` makes the decoder refuse values. A `Bound` is checked only for proposals.
             limits = [repr(each) for each in arguments[1:] if isinstance(each, msgspec.Meta)]
@@ -291,7 +309,7 @@ class _Comparison:
         for name in sorted(old | new, key=lambda name: _KINDS.index(name.split()[0])):
             kind = name.split()[0]
             if name not in new:
-                yield name, "is gone, but older agents and stored data still have it: keep it"
+                yield from self._of_removal(name, kind)
             elif name in old:
                 yield from self._of_types(name, kind, old[name], new[name])
             elif kind in ("command", "query", "call"):
@@ -319,16 +337,23 @@ class _Comparison:
             yield place, _SIXTEENTH_FIELD
         kept = [name for name in old.fields if name in new.fields]
         order = [name for name in new.fields if name in kept or new.form.startswith("array")]
-        if order[: len(kept)] != kept:
+        has_moved = old.form.startswith("array") and list(old.fields)[: len(kept)] != kept
+        if has_moved or order[: len(kept)] != kept:
             yield place, "has its fields in another order: keep it, and add new ones at the end"
         for name in old.fields | new.fields:
             inner = f"{place}, {name}"
             if name not in new.fields:
-                yield inner, "is gone, but older agents and stored data still have it: keep it"
+                yield from self._of_removal(inner, kind)
             elif name in old.fields:
                 yield from self._of_types(inner, kind, old.fields[name], new.fields[name])
             elif error := self._addition_error(kind, label, name):
                 yield inner, error
+
+    def _of_removal(self, place: str, kind: str) -> Iterator[tuple[str, str]]:
+        if kind not in _ONLY_SENT:
+            yield place, "is gone, but stored data has it: keep it for good"
+        elif RETIRED.get(place, self.old.level + 1) > self.old.level:
+            yield place, "is gone, but the last release sends it: keep it, and see `RETIRED`"
 
     def _addition_error(self, kind: str, label: str, name: str) -> str | None:
         (form, fields), level = self.new.shapes[label], self.new.levels[label, name]
