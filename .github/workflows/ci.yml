@@ -15,26 +15,28 @@ concurrency:
 
 jobs:
   make:
-    name: make ${{ matrix.target }} (${{ matrix.os }}, Python ${{ matrix.python }})
+    name: make ${{ matrix.target }} (${{ matrix.os }})
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest]
-        python: ["3.11", "3.14"]
         target: [test LONG=run]
         include:
-          - {os: ubuntu-latest, python: "3.11", target: check ui-fresh docs test-lowest}
+          - {os: ubuntu-latest, target: check ui-fresh docs}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: constraints.txt
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make ${{ matrix.target }} PYTHON=python
 
   vault:
@@ -47,7 +49,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: constraints.txt
       # The same version as in .ci/run. The runner's image has conda.

@@ -1,6 +1,7 @@
-"""Two versions of Python apply the same log, and must write the same bytes.
+"""The newest Python applies a log as ours does, and runs the Python client.
 
-`REGISTRY_TEST_OTHER_PYTHON` names the second Python, which needs the registry's dependencies.
+The first guards the agent's next move to another Python. `REGISTRY_TEST_OTHER_PYTHON` names the
+newest Python, which needs the registry's dependencies except rocksdict.
 """
 
 import os
@@ -21,6 +22,7 @@ from registry.state.base import Command, Refused
 from registry.state.level import FEATURE_LEVEL, FinishUpgrade, RaiseLevel
 from registry.state.machine import SCHEMA, StateMachine, decode_command, encode_command
 from registry.storage.memory import MemoryStore
+from registry.testing.process import AgentProcess
 from support.inputs.examples import examples
 from support.inputs.new_characters import variants, with_new_names
 from support.plugins.packages import REPOSITORY
@@ -30,10 +32,15 @@ Replay = Callable[[list[bytes]], list[bytes]]
 
 
 @pytest.fixture(scope="module")
-def elsewhere() -> Replay:
+def python():
+    if not (found := os.environ.get("REGISTRY_TEST_OTHER_PYTHON")):
+        pytest.skip("set REGISTRY_TEST_OTHER_PYTHON to a newer Python")
+    return found
+
+
+@pytest.fixture(scope="module")
+def elsewhere(python) -> Replay:
     """`replay` in the other Python."""
-    if not (python := os.environ.get("REGISTRY_TEST_OTHER_PYTHON")):
-        pytest.skip("set REGISTRY_TEST_OTHER_PYTHON to a Python with another version of Unicode")
     environment = os.environ | {"PYTHONPATH": f"{REPOSITORY}{os.pathsep}{REPOSITORY / 'tests'}"}
     environment["PYTHONHASHSEED"] = "random"
 
@@ -102,3 +109,38 @@ def test_new_characters_in_every_text_give_the_same_digests(elsewhere: Replay) -
         leader.propose(command)
     for data, one, other in zip(leader.log, replay(leader.log), elsewhere(leader.log), strict=True):
         assert one == other, f"the Pythons apply this differently: {decode_command(data)!a}"
+
+
+APPLICATION = """
+import asyncio, sys
+from dataclasses import dataclass
+from registry_agent_client import Registry, SyncRegistry
+
+@dataclass
+class Settings:
+    pool: int
+
+async def main():
+    async with Registry(sys.argv[1]) as registry, registry.service("web", port=8000, ttl="10s"):
+        settings = await registry.config("web", into=Settings)
+        instance = await registry.discover("web").pick()
+        async with registry.lock("nightly"):
+            await registry.kv.put("seen", f"{settings.value.pool} {instance.port}")
+
+assert sys.version_info >= (3, 15)
+asyncio.run(main())
+with SyncRegistry(sys.argv[1]) as registry:
+    registry.kv.put("seen", registry.kv.get("seen").text + " twice")
+"""
+
+
+@pytest.mark.slow
+def test_the_client_works_with_an_agent_on_our_python(python, tmp_path):
+    (folder := tmp_path / "config/web").mkdir(parents=True)
+    (folder / "default.yaml").write_text("pool: 7")
+    environment = os.environ | {"PYTHONPATH": str(REPOSITORY / "plugins/registry-agent-client")}
+    with AgentProcess(tmp_path / "agent") as agent:
+        agent.run("release", "apply", "-m", "first", str(folder.parent))
+        command = [python, "-W", "error", "-c", APPLICATION, agent.http_address]
+        subprocess.run(command, env=environment, cwd=tmp_path, check=True)
+        assert agent.run("kv", "get", "seen") == "7 8000 twice\n"

@@ -224,7 +224,14 @@ def copy_makefile(home: Path) -> None:
     """Copy what make needs. The environment of the tests stands in for its installation."""
     script = "tests/tools/venv.sh"
     (home / script).parent.mkdir(parents=True, exist_ok=True)
-    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".gitignore", script):
+    for name in (
+        "Makefile",
+        "pyproject.toml",
+        "constraints.txt",
+        ".gitignore",
+        ".python-version",
+        script,
+    ):
         shutil.copy2(REPOSITORY / name, home / name)
     (home / ".venv").mkdir()
     for path in Path(sys.prefix).glob("[!.]*"):

@@ -35,7 +35,7 @@ from registry import __version__
 from tools.releases.dist import REPOSITORY, build_wheels
 
 #: Of the versions that we test, the one whose support ends last.
-PYTHON = "3.14"
+PYTHON = (REPOSITORY / ".python-version").read_text().strip()
 #: The oldest C library that the archive runs on. `install.md` names it.
 GLIBC = (2, 28)
 

@@ -62,7 +62,10 @@ def ci(phases: str, tests: str, folder: Path) -> tuple[bool, str]:
     (folder / "bin").mkdir()
     (folder / "bin" / "id").write_text("#!/bin/sh\necho 1000\n")
     (folder / "bin" / "id").chmod(0o755)
-    given = {f"REGISTRY_TEST_{name}": "unused" for name in ("CONSUL", "KUBERNETES", "VAULT")}
+    given = {
+        f"REGISTRY_TEST_{name}": "unused"
+        for name in ("CONSUL", "KUBERNETES", "VAULT", "OTHER_PYTHON")
+    }
     given |= {"PYTHON": sys.executable, "TEST_TOOLS": str(Path(sys.executable).parent)}
     given |= {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}", "PYTEST_ARGS": "-n 1"}
     return run(["bash", ".ci/run", *phases.split()], tests, folder, "test_planted.py", **given)
@@ -193,7 +196,7 @@ def test_ci_runs_every_phase_and_ends_with_their_times(
 def test_ci_lists_its_phases_after_a_wrong_name(tmp_path: Path) -> None:
     passed, output = ci("test tset", MARKED, tmp_path)
     assert 'there is no phase "tset"' in output
-    phases = ["check", "lowest", "test", "slow", "alone", "hosts"]
+    phases = ["check", "test", "slow", "alone", "hosts"]
     assert re.findall(r"(?m)^  (\w+)", output) == phases
     assert "passed" not in output
     assert not passed
