@@ -209,7 +209,7 @@ async def wait_at_any_age[T](
     """Let a cached blocking read wait on `view`, even in an outage.
 
     Returns the view, or the options for asking a server if the view cannot answer, for example
-    because it is older than `max_stale_ms`.
+    because it is older than `max_stale_ms`, or was evicted from a full table.
     """
     wait = _Wait(options)
     first_index = view.result.index  # if the index falls below this, the state was replaced
@@ -222,6 +222,8 @@ async def wait_at_any_age[T](
             async with asyncio.timeout(LAG_S if is_behind else None):
                 await wait.for_change(view)
         wait.is_over |= view.index_resets != index_resets
+        if views.peek(view.query, view.token) is None and not views.has_room():
+            return wait.rest()  # or the waiters would evict each other's views without end
         view = await views.open(view.query, view.token)
     return view if view.meets(Demand.of(options, is_cached=True)) else wait.rest()
 

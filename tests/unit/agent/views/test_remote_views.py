@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import itertools
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from registry.agent import reading
 from registry.agent.client_backend import ClientBackend
+from registry.agent.reading import wait_at_any_age
 from registry.agent.roles.client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views import cache, remote
@@ -306,6 +308,29 @@ async def test_a_view_ages_while_the_server_rejects_the_subscription(member: Loc
         await member.server.write(KvSet(key=b"a", value=b"2"))
         rpc.handlers = handlers
         await until(lambda: view.result.value.value == b"2" and not view.age_s)
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_a_cached_waiter_whose_view_is_evicted_waits_at_a_server_unless_there_is_room(
+    member: LocalServer, has_room: bool
+) -> None:
+    async with views_at([member.address]) as views, asyncio.TaskGroup() as group:
+        view = await followed(views, KEY)
+        options = ReadOptions(min_index=view.result.index, wait_ms=5000)
+        waiter = group.create_task(wait_at_any_age(views, view, options))
+        names = (b"missing/%d" % number for number in itertools.count())
+        while not has_room and views.has_room():
+            await views.open(KvGet(key=next(names)), "")
+        await followed(views, KvGet(key=next(names)))  # the waiter waits by now
+        views.table.drop((encode_query(KEY), ""))
+        if has_room:
+            await until(lambda: views.peek(KEY, ""))
+            await member.server.write(KvSet(key=b"a", value=b"2"))
+            assert (await waiter).result.value.value == b"2"
+        else:
+            rest = await waiter
+            assert (rest.min_index, rest.wait_ms > 0) == (options.min_index, True)
+            assert views.peek(KEY, "") is None
 
 
 @pytest.mark.parametrize("megabytes", [0, 1])
