@@ -22,6 +22,10 @@ Twice as many probes would accuse twice as many live nodes on a lossy network. T
 than compensates for that: at 20 % loss, without streams, a probe of a live node fails in 3 % of all
 cases instead of 7 %.
 
+A node that lacks CPU answers late, and late answers cause more pings. So each time that its own
+timer is late, a node probes less often and waits longer, and it challenges no suspect. Each round
+of probes takes back one step. This is not the health score, which dead nodes raise too.
+
 Other agents need not support this, because they only see ordinary pings and suspicions.
 
 Source: SWIM, section 4.1; Lifeguard, section IV.A; gossip.md, section 5.1. The second ping, the
@@ -32,6 +36,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from registry.errors import RemoteProtocolError
+from registry.membership.swim.awareness import Awareness
 from registry.membership.swim.context import SMALL_POOL_NODES, Measured, SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.precedence import Precedence
@@ -108,6 +113,7 @@ class Prober:
         )
         self._challenges: list[Probe] = []
         self._answered_until_ms = 0.0
+        self._lateness = Awareness(context.config.awareness_max)
         precedence.suspects.subscribe(self.challenge)
 
     @property
@@ -145,14 +151,18 @@ class Prober:
                 self._ask_helpers(probe)
             if now_ms >= probe.deadline_ms:
                 self._finish_at_deadline(probe)
+        interval_ms = self._lateness.scale(self._context.config.probe_interval_ms)
         for schedule in self._schedules:
             if schedule.probe is None and now_ms >= schedule.next_ms:
-                schedule.next_ms = now_ms + self._context.config.probe_interval_ms
+                schedule.next_ms = now_ms + interval_ms
                 if node := schedule.choose():
                     schedule.probe = self._begin(node)
+                if schedule is self._schedules[0]:
+                    self._lateness.change(-1)
 
     def postpone(self, by_ms: float) -> None:
-        """Extend the deadlines of all running probes."""
+        """Our timer was late: extend the deadlines of all running probes, and probe less often."""
+        self._lateness.change(1)
         for probe in self._running.values():
             probe.indirect_at_ms += by_ms
             probe.deadline_ms += by_ms
@@ -165,6 +175,8 @@ class Prober:
         """
         nodes = self._context.nodes
         if self._context.is_small_pool or len(self._challenges) >= _CHALLENGES_MAX:
+            return
+        if self._lateness.score and not suspect.alive_elsewhere:
             return
         if any(probe.node is suspect for probe in self._running.values()):
             return
@@ -186,10 +198,10 @@ class Prober:
     def _begin(self, node: NodeEntry) -> Probe:
         context = self._context
         config = self._context.config
-        wait_ms: float = config.probe_interval_ms
+        wait_ms = config.probe_interval_ms
         # Wait longer if our own health is poor, unless the node is known to have moved.
         if not node.alive_elsewhere:
-            wait_ms = context.health.scale(config.probe_interval_ms)
+            wait_ms = max(context.health.scale(wait_ms), self._lateness.scale(wait_ms))
         probe = Probe(
             node=node,
             incarnation=node.incarnation,

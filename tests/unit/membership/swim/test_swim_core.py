@@ -749,6 +749,30 @@ def test_a_node_that_was_paused_does_not_suspect_others() -> None:
     assert core.health_score == 0
 
 
+@pytest.mark.parametrize(("late_ms", "is_slowed"), [(0, False), (300, False), (700, True)])
+def test_a_node_whose_timer_is_late_probes_less_often(late_ms: int, is_slowed: bool) -> None:
+    """Acks arrive with the next turn of the loop. Once the node has CPU again, it recovers."""
+    core = member_of(18, "n0")
+    probes = set()
+    unanswered = []
+    while (now_ms := core.next_deadline_ms() + late_ms) < 60_000:
+        core.advance(now_ms)
+        for seq_no, address in unanswered:
+            core.receive_packet(encode(Ack(seq_no, b"")), address, now_ms)
+        unanswered = [
+            (message.seq_no, packet.address)
+            for packet in sent(core.take_output())
+            for part in GossipEnvelope().decode_packet(packet.data)
+            if isinstance(message := decode_packet_message(part), Ping)
+        ]
+        probes.update(unanswered)
+    assert len(probes) < 45 if is_slowed else len(probes) > 80
+    for seq_no, address in unanswered:
+        core.receive_packet(encode(Ack(seq_no, b"")), address, 60_000)
+    run_answered(core, 120_000)
+    assert len(pinged(run_answered(core, 130_000))) == 20
+
+
 def test_a_suspect_is_declared_dead_after_its_timeout() -> None:
     core = member_of(100, "n0")
     for number in range(1, 10):
