@@ -3,16 +3,18 @@
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 
-from registry.agent.clock import Clock, Wakeup
+from registry.agent.clock import Clock, Wakeup, pause
 from registry.agent.watches.calls import HandlerCalls
-from registry.agent.watches.failures import FailureStreak
+from registry.agent.watches.failures import FAILING_S_MIN, FailureStreak
 from registry.agent.watches.status import HandlerFailed, WatchStatus
 from registry.errors import RegistryError
 from registry.plugins.instances import StillHangs
 from registry.plugins.isolation import IsolatedHandler
 from registry.runtime.backoff import Backoff
+from registry.runtime.tasks import task_group
 from registry.runtime.wall_clock import now_ms
 from registry.values.definitions import WatchDefinition
 
@@ -20,6 +22,8 @@ logger = logging.getLogger("registry.agent")
 
 #: The pauses before a handler gets the same data again.
 RETRIES = Backoff(1.0, 30.0)
+
+_HANGS = f"the handler has not ended after {FAILING_S_MIN:g} s, and later changes wait for it"
 
 
 class Delivery:
@@ -33,6 +37,7 @@ class Delivery:
         streak: FailureStreak,
     ) -> None:
         self.streak = streak
+        self._clock = clock
         self._definition = definition
         self.handle = handle
         self.status = WatchStatus()
@@ -82,7 +87,29 @@ class Delivery:
             pause_s = RETRIES.pause_s(self._failures - 1, rng) if self._failures else None
             is_new = await self._offered.wait(pause_s)
             assert self.data is not None, "a call follows an offer"
-            await calls.finish(self._definition, self._call(self._index, self.data, is_new))
+            async with self.reporting_a_hang():
+                await calls.finish(self._definition, self._call(self._index, self.data, is_new))
+
+    @asynccontextmanager
+    async def reporting_a_hang(self) -> AsyncIterator[None]:
+        """Report the watch while the block waits too long for the handler.
+
+        The handler is not stopped, because it may be in the middle of its work.
+        """
+
+        async def report() -> None:
+            await pause(self._clock, FAILING_S_MIN)
+            self.status.error = _HANGS
+            logger.error("watch handler hangs: watch=%r error=%r", self._definition.label, _HANGS)
+            self.streak.set_hanging(True)
+
+        try:
+            async with task_group() as group:
+                timer = group.create_task(report())
+                yield
+                timer.cancel()
+        finally:
+            self.streak.set_hanging(False)
 
     async def _call(self, index: int, data: bytes, is_new: bool) -> None:
         self.status.runs += 1

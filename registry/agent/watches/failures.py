@@ -19,16 +19,25 @@ class FailureStreak:
         self._on_change = on_change
         self._count = 0
         self._began_s = 0.0
+        self._hangs = False
 
     @property
     def report_at_s(self) -> float:
         """The monotonic time from which the failures are reported; infinite if they are too few."""
+        if self._hangs:
+            return -math.inf
         return self._began_s + FAILING_S_MIN if self._count >= FAILURES_MIN else math.inf
 
     @property
     def note_at_s(self) -> float:
         """The monotonic time from which even one failure is a note; infinite without a failure."""
         return self._began_s + FAILING_S_MIN if self._count else math.inf
+
+    def set_hanging(self, hangs: bool) -> None:
+        """A handler that has run for `FAILING_S_MIN` is reported at once, until it ends."""
+        if hangs != self._hangs:
+            self._hangs = hangs
+            self._on_change()
 
     def failed(self) -> None:
         if not self._count:

@@ -185,7 +185,8 @@ class Watches:
             await self._streak_changed.wait(next_s)
 
     async def _follow(self, watch: Watch) -> None:
-        await self._calls.wait_for_earlier(watch.definition)
+        async with watch.delivery.reporting_a_hang():
+            await self._calls.wait_for_earlier(watch.definition)
         async with task_group() as group:
             group.create_task(watch.delivery.run(self._calls, self._facade.local.rng))
             await watch.delivery.wants_data.wait()

@@ -33,7 +33,7 @@ class WatchStatus:
     last_run_ms: int = 0
     #: A watch is "waiting" until its first data arrive.
     result: Literal["waiting", "running", "ok", "failed", "retrying"] = "waiting"
-    #: Why the latest finished run failed, or "".
+    #: Why the latest finished run failed, that the handler hangs, or "".
     error: str = ""
     #: Why the watch cannot read its data, or a part of it. Else "".
     read_error: str = ""

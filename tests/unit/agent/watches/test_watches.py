@@ -613,6 +613,32 @@ async def test_three_failures_are_reported_after_five_minutes(
         assert not watches.failing + watches.failed
 
 
+@pytest.mark.parametrize("is_edited", [False, True])
+async def test_a_handler_that_hangs_is_reported_until_it_ends(
+    watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock, is_edited: bool
+) -> None:
+    recorder.gate.clear()
+    watches.replace(await watches.prepare([watch("key", key="a")]))
+    async with running(watches):
+        await clock.settle()
+        await clock.advance(299)
+        recorder.gate.set()  # a slow run is no fault, and does not count towards the next run
+        await clock.settle()
+        recorder.gate.clear()
+        await put(backend, "a", b"1")
+        await until(lambda: len(recorder.calls) == 2)
+        if is_edited:
+            watches.replace(await watches.prepare([watch("key", key="a", always_retry=True)]))
+        await clock.settle()
+        await clock.advance(299)
+        assert not watches.failing + watches.failed
+        await clock.advance(2)
+        reported = len(watches.failing)
+        recorder.gate.set()
+        await clock.settle()
+        assert (reported, watches.failing + watches.failed) == (1, [])
+
+
 async def test_retries_outlast_an_outage_and_a_new_default_token(
     watches: Watches, facade: AgentFacade, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
