@@ -465,13 +465,15 @@ def test_a_program_that_its_reload_has_killed_restarts_after_the_rollback(
     assert Path("b").read_text() == "1"
 
 
-@pytest.mark.parametrize(("exits", "reloads"), [(3, 1), (3, 0), (0, 1)])
+@pytest.mark.parametrize(
+    ("exits", "reloads"), [(3, "exit 1"), (3, "exit 0"), (0, "exit 1"), (3, "sleep 600")]
+)
 def test_a_program_that_ends_during_its_reload_restarts_after_the_rollback(
-    agent: Client, start: Start, exits: int, reloads: int
+    agent: Client, start: Start, exits: int, reloads: str
 ) -> None:
     script = f"echo $$ > pid; trap 'grep fatal b && exit {exits}' USR1; {NOTES}"
     ended = "while kill -0 $(cat pid); do sleep 0.1; done"
-    reload = f"-reload=kill -USR1 $(cat pid) && if grep fatal b; then {ended}; exit {reloads}; fi"
+    reload = f"-reload=kill -USR1 $(cat pid) && if grep fatal b; then {ended}; {reloads}; fi"
     process = start(*WORKER, "-file=b.conf=b", reload, "--", "sh", "-c", script)
     wait_for_instance(agent, Release=1, State="applied", Health="passing")
     wait_for_log("started 1")

@@ -119,7 +119,7 @@ def _supervise(
     first: Changed,
 ) -> int:
     def on_alive(is_alive: bool) -> None:
-        target.has_exited = not is_alive
+        target.set_alive(is_alive)
         if heartbeat:
             heartbeat.set_running(is_alive)
 

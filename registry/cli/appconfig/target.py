@@ -71,10 +71,10 @@ class Target:
     #: Whether our supervisor starts the program, and restarts it for new variables.
     starts_program: bool
     say: Callable[[str], None]
-    #: Set while our supervisor waits for a change to start the program again.
-    has_exited: bool = False
     #: The release under trial that -reload gives the program, before our supervisor learns of it.
     on_trial: int = 0
+    _has_exited: bool = False  # whether our supervisor waits for a change to start the program
+    _reloading: Program | None = None  # the -reload command that runs now
     _files: Files = field(default_factory=dict)  # as last installed
     _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
     _offered: OfferedVariables = field(default_factory=dict)  # as last installed
@@ -96,6 +96,16 @@ class Target:
     def prints(self) -> bool:
         return any(each.path is None for each in self.outputs)
 
+    def set_alive(self, is_alive: bool) -> None:
+        """Note that the program has started or ended. Any thread may call it.
+
+        A reload ends with the program. It may be waiting for the program, and would then hold
+        back the rollback that starts the program again.
+        """
+        self._has_exited = not is_alive
+        if not is_alive and (reloading := self._reloading):
+            reloading.stop()
+
     def apply(self, result: Result) -> Changed:
         """Install a fetched configuration, and return what has changed. Raises `Unusable`."""
         bodies = list(zip(self.outputs, result.bodies, strict=False))
@@ -113,7 +123,7 @@ class Target:
                 sys.stdout.buffer.write(output.content(body, texts))
                 sys.stdout.buffer.flush()
         self.on_trial = result.release if self.reload and result.is_canary else 0
-        reloads = bool(self.reload) and not self.has_exited
+        reloads = bool(self.reload) and not self._has_exited
         try:
             is_new = self._install(files, variables, reloads)
         except OSError as error:
@@ -200,12 +210,23 @@ class Target:
             keeps_background=kind == "reload",
             deadline=(stop_at, stop_at + GRACE_S),
         ) as program:
-            status = program.wait()
+            status = self._wait_for_reload(program) if kind == "reload" else program.wait()
         if program.has_expired:
             text = f"the {kind} command did not end within {self.command_timeout_s:g} s"
             raise Unusable(text, f"{kind}-failed")
         if status:
             raise Unusable(f"the {kind} command failed with status {status}", f"{kind}-failed")
+
+    def _wait_for_reload(self, reloading: Program) -> int:
+        """Return its status, or 0 if the program has ended: our supervisor reports that."""
+        self._reloading = reloading
+        try:
+            if self._has_exited:
+                reloading.stop()
+            status = reloading.wait()
+        finally:
+            self._reloading = None
+        return 0 if self._has_exited else status
 
     def _choose(self, offered: OfferedVariables, references: Iterable[str]) -> Choice:
         """Choose the variables, and say what is new about those that are not set."""
