@@ -223,6 +223,16 @@ class ServersFrozen(NoLeader):
         super().__init__(self.REASON)
 
 
+class TwoLeaders(Unavailable):
+    """A manual recovery has split the cluster, so its leaders refuse writes. Nothing was done."""
+
+    def __init__(self, other: str) -> None:
+        super().__init__(
+            f"writes are refused, because a recovery has split this cluster, and {other} leads "
+            "its other side; stop one side, as `registry status` explains"
+        )
+
+
 class EngineUnavailable(Unavailable):
     """A call to the log engine failed. `reason` is for operators: it may name hosts and users."""
 

@@ -149,6 +149,14 @@ class Resources:
         if self.data_dir:
             store_protections(self.data_dir, startup.loaded.protections)
 
+    async def check_recovery(self) -> None:
+        """On a server, call off a needless manual recovery. If it raises, the store is closed."""
+        if self.store is None or self.data_dir is None:
+            return
+        from registry.agent.roles.before_recovery import check_recovery
+
+        await check_recovery(self.config, self.node_id, self.store, self.data_dir)
+
 
 def build_role(
     resources: Resources,

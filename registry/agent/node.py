@@ -106,6 +106,7 @@ class AgentNode:
     async def run(self) -> None:
         """Run until `stop`. Raises `ConfigError` or `StorageError` if the agent fails."""
         count_hook_events(self.resources.plugins.events, self.resources.metrics)
+        await self.resources.check_recovery()
         role = self._role()
         self._diagnose = role.diagnose
         with Supervisor(partial(self._fatal_error, role)).as_current():

@@ -64,6 +64,11 @@ class SecurityRules(msgspec.Struct, frozen=True, kw_only=True):
         return self.has_gossip_key or self.dials_only_tls or self.dialling is not None
 
     @property
+    def authenticates_acceptors(self) -> bool:
+        """Whether each peer that we dial must have the gossip key or a trusted certificate."""
+        return self.dials_only_with_key or (self.dials_only_tls and self.dialling is not None)
+
+    @property
     def protects_accepting(self) -> bool:
         return self.has_gossip_key or self.accepts_only_tls or self.accepting is not None
 

@@ -58,6 +58,7 @@ from registry.server.cluster.readiness import ReadinessProbe
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.rejoin import Rejoin
 from registry.server.cluster.resync import await_resync
+from registry.server.cluster.rivals import Rivals
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
@@ -104,6 +105,7 @@ from registry.server.writing.steps import WriteStep
 from registry.state.base import Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
+from registry.state.freeze import FREEZE_TOPIC
 from registry.state.machine import StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, effective_settings
 from registry.state.recent import LEADERSHIP
@@ -204,6 +206,7 @@ def build_server(
         core.driver,
         machine,
         host.recorder,
+        has_rival=lambda: bool(core.rivals.name),
         on_start=cluster.autopilot.begin,
         first=housekeeping.begin,
         essential=(
@@ -219,7 +222,6 @@ def build_server(
             housekeeping.purge,
             housekeeping.keep_level,
             cluster.reconciler.follow_restores,
-            partial(await_resync, state, host.gossip, cluster.syncs),
             cluster.autopilot.run,
             core.feed.lead,
             partial(drop_abandoned, machine, state.propose),
@@ -228,6 +230,7 @@ def build_server(
             *(task for each in extensions for task in each.leader_tasks),
             of_plugins.run,
         ),
+        despite_rival=partial(await_resync, state, host.gossip, cluster.syncs),
     )
     # The order matters: the leader's tasks must end before other parts learn of a new role.
     core.driver.role_changes.subscribe(leader.role_changed)
@@ -235,6 +238,7 @@ def build_server(
     core.driver.role_changes.subscribe(core.role_changed)
     core.driver.role_changes.subscribe(core.clock.role_changed)
     core.driver.role_changes.subscribe(cluster.left_out.role_changed)
+    core.driver.role_changes.subscribe(core.rivals.role_changed)
     core.driver.engine_health.refusals.subscribe(core.refusal_changed)
 
     def use_plugins(plugins: ServerPlugins) -> None:
@@ -244,6 +248,7 @@ def build_server(
     background_tasks: Sequence[Task] = (
         leader.run,
         core.clock.run,
+        core.rivals.run,
         partial(core.completeness.run, own_token),
         core.feed.run,
         core.datacenters.run,
@@ -272,6 +277,7 @@ def build_server(
         call_router=call_router,
         bootstrap=cluster.bootstrap,
         left_out=cluster.left_out,
+        rivals=core.rivals,
         departure=core.departure,
         autopilot=cluster.autopilot,
         reconciler=cluster.reconciler,
@@ -321,7 +327,17 @@ class _Core:
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine, self.members, self.peers, facts)
         self.clock = LeaderClock(driver, self.peers)
-        self.proposer = Proposer(driver, machine, self.levels, self.clock, recorder)
+        self.rivals = Rivals(
+            consensus=driver,
+            former=settings.former_servers,
+            servers=self.members.cached_servers,
+            authenticates=lambda: network.rpc.security.rules.authenticates_acceptors,
+            ask=lambda address: self.peers.probe(address, PeersCall(confirmed=True)),
+            on_change=partial(machine.topics.publish, frozenset({FREEZE_TOPIC})),
+        )
+        self.proposer = Proposer(
+            driver, machine, self.levels, self.clock, recorder, lambda: self.rivals.name
+        )
         self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)
         self.datacenters = DatacenterClients(

@@ -6,6 +6,8 @@ only when such an error ends a task.
 
 import math
 import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 
 import msgspec
@@ -18,12 +20,24 @@ from registry.state.backup.rows import BadRow, RowReader
 from registry.state.indexes import last_indexes
 from registry.state.machine import SCHEMA, StateMachine
 from registry.storage.keys import STATE
-from registry.storage.store import Reader
+from registry.storage.store import Reader, Store
 
 #: The time limit of the search. A failed server must be gone within five seconds.
 SEARCH_S = 1.0
 
 _DECODING_ERRORS = (msgspec.DecodeError, UnicodeDecodeError)
+
+
+@contextmanager
+def closed_on_error(store: Store) -> Iterator[None]:
+    """For the start of a server: if the block raises, close the store, and name any damage."""
+    try:
+        yield
+    except BaseException as cause:
+        with closing(store):
+            if isinstance(cause, Exception) and (found := diagnose(cause, store)) is not cause:
+                raise found from cause
+        raise
 
 
 def diagnose(cause: Exception, reader: Reader) -> Exception:

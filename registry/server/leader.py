@@ -59,7 +59,7 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 
 
 class LeaderTasks:
-    """Runs tasks while this server leads, and pauses them while writes are frozen."""
+    """Runs tasks while this server leads, and pauses them while it accepts no writes."""
 
     def __init__(
         self,
@@ -67,23 +67,30 @@ class LeaderTasks:
         machine: StateMachine,
         recorder: Recorder,
         *,
+        has_rival: Callable[[], bool],
         on_start: Callable[[], None],
         first: Task,
         essential: Sequence[Task],
         others: Sequence[Task],
+        despite_rival: Task,
     ) -> None:
         """On becoming leader, call `on_start`, wait until the log is applied (a barrier), await
         `first`, and then run the `essential` tasks and the `others` concurrently.
 
         When a freeze of writes ends, these steps run again, without the barrier.
+
+        While the cluster has another leader, only `despite_rival` runs. The other tasks then start
+        anew, so each session gets a whole TTL. A change of `has_rival` must touch `FREEZE_TOPIC`.
         """
         self._consensus = consensus
         self._machine = machine
         self._recorder = recorder
+        self._has_rival = has_rival
         self._on_start = on_start
         self._first = first
         self._essential = essential
         self._others = others
+        self._despite_rival = despite_rival
         self._must_step_down = asyncio.Event()
         self._stepped_down_at_s = -math.inf
         self._leading = asyncio.Event()
@@ -162,21 +169,35 @@ class LeaderTasks:
         while True:
             if self._machine.freeze.is_on:
                 logger.warning("the cluster is frozen, and is not accepting writes")
-                await self._until_freeze(is_on=False)
+                await self._until(lambda: not self._machine.freeze.is_on)
                 self._on_start()
             await self._first()
+            async with asyncio.TaskGroup() as group:
+                running = [
+                    group.create_task(self._work_without_rival()),
+                    group.create_task(self._supervise(self._despite_rival)),
+                ]
+                await self._until(lambda: self._machine.freeze.is_on)
+                for each in running:
+                    each.cancel()
+
+    async def _work_without_rival(self) -> None:
+        while True:
+            if self._has_rival():
+                await self._until(lambda: not self._has_rival())
+                self._on_start()
             async with asyncio.TaskGroup() as group:
                 running = [
                     group.create_task(self._supervise(task, self._essential_failed))
                     for task in self._essential
                 ]
                 running += [group.create_task(self._supervise(task)) for task in self._others]
-                await self._until_freeze(is_on=True)
+                await self._until(self._has_rival)
                 for each in running:
                     each.cancel()
 
-    async def _until_freeze(self, *, is_on: bool) -> None:
-        while self._machine.freeze.is_on != is_on:
+    async def _until(self, is_reached: Callable[[], bool]) -> None:
+        while not is_reached():
             with self._machine.topics.waiting((FREEZE_TOPIC,)) as changed:
                 await changed.event.wait()
 

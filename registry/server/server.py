@@ -17,6 +17,7 @@ from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
 from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.reconcile import Reconciler
+from registry.server.cluster.rivals import Rivals
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
@@ -64,6 +65,7 @@ class Server:
     call_router: CallRouter
     bootstrap: Bootstrap
     left_out: LeftOutCheck
+    rivals: Rivals
     departure: Departure
     autopilot: Autopilot
     reconciler: Reconciler

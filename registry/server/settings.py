@@ -8,6 +8,7 @@ from registry.membership.merge_rules import ForeignServers
 from registry.raft.shell.settings import RaftSettings
 from registry.server.acl.settings import AclSettings
 from registry.server.cluster.autopilot import DEFAULT_SETTINGS
+from registry.server.cluster.former_servers import FormerServers
 from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.peers.network import NetworkSettings
 from registry.state.operator import AutopilotSettings
@@ -35,6 +36,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     born_at: int = 0
     #: Whether `peers.json` was applied at this start, which may have lost entries.
     is_recovered: bool = False
+    former_servers: FormerServers = FormerServers()
     is_dev: bool = False
     hold_timeout_s: float = 7.0
     #: Used until an operator sets other values for the whole cluster.

@@ -1,10 +1,12 @@
 """Servers that a recovery with peers.json has left out return with their data (R-60)."""
 
 import asyncio
+import base64
+import itertools
 import json
 import re
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -13,6 +15,7 @@ from simulation.checks.recovery import Recovery
 from simulation.cluster.agent import DATA_DIR, Agent
 from simulation.cluster.cluster import Cluster
 from simulation.faults.disks import wipe
+from simulation.faults.links import CUT
 from support.fixtures.simulated import Simulator
 
 #: The `RestartSec` of our systemd unit.
@@ -104,6 +107,19 @@ async def expect_two_leaders(cluster: Cluster, *sides: Sequence[Agent]) -> None:
     await cluster.within(90, "two leaders", error)
 
 
+def cut_between(cluster: Cluster, side: Sequence[Agent]) -> AbstractContextManager[object]:
+    pairs = itertools.permutations(cluster.agents, 2)
+    return cluster.network.disturbed([(a, b) for a, b in pairs if (a in side) != (b in side)], CUT)
+
+
+async def expect_refusals(cluster: Cluster, *sides: Sequence[Agent]) -> None:
+    """Each server refuses a write, and says why."""
+    for server in itertools.chain(*sides):
+        reply = await cluster.http(server, "PUT", "/v1/kv/side", "refused")
+        assert reply.status >= 500, (server.name, reply)
+        assert b"stop one side" in reply.body, (server.name, reply)
+
+
 async def keep(cluster: Cluster, kept: Sequence[Agent], lost: Sequence[Agent], value: str) -> None:
     """Follow the advice, and expect one cluster with the data of the kept side."""
     for server in lost:
@@ -177,6 +193,10 @@ async def return_at_any_time(cluster: Cluster) -> None:
     survivors, lost = await lose_majority(cluster)
     rng = cluster.rng
     has_met = False
+    old_id = lost[0].driver.cluster_id
+
+    def recovered() -> list[Agent]:
+        return [each for each in survivors if each.driver.cluster_id != old_id]
 
     async def watch() -> None:
         nonlocal has_met
@@ -186,7 +206,7 @@ async def return_at_any_time(cluster: Cluster) -> None:
             now_s = cluster.scheduler.now_s
             starts += [now_s for each in lost if each.process is not processes[each]]
             processes = {each: each.process for each in lost}
-            if not leader_of(survivors):
+            if not leader_of(recovered()):
                 starts.clear()
             has_met |= bool(starts) and now_s > starts[0] + 0.5
             assert not (has_met and leader_of(lost)), "the left-out servers have a leader"
@@ -204,29 +224,37 @@ async def return_at_any_time(cluster: Cluster) -> None:
                     server.crash(loses_power=False)
             for server in survivors:
                 server.start()
-            await write(cluster, survivors, "new")
             await asyncio.sleep(100)
         watching.cancel()
-    if leader_of(lost):
-        cluster.note("two leaders")
-        await expect_two_leaders(cluster, survivors, lost)
-    else:
+    value = "old"
+    if not leader_of(lost) and recovered():
         cluster.note("left-out servers refused")
         assert all(each.refusals for each in lost)
+        await write(cluster, survivors, value := "new")
+    elif recovered() == survivors:
+        cluster.note("two leaders")
+        await expect_two_leaders(cluster, survivors, lost)
+        await expect_refusals(cluster, survivors, lost)
+    else:
+        cluster.note("recovery called off")
+        rejoined = [each for each in cluster.servers if each not in recovered()]
+        await keep(cluster, rejoined, recovered(), "old")
+        return
     if rng.random() < 0.5:
-        await keep(cluster, survivors, lost, "new")
+        await keep(cluster, survivors, lost, value)
     else:
         await keep(cluster, lost, survivors, "old")
 
 
 async def restart_after_a_mistake(cluster: Cluster) -> None:
-    """One server of a healthy cluster is recovered. The others then restart one by one."""
+    """One server is recovered while it is cut off. The others then restart one by one."""
     allow_two_histories(cluster)
     mistaken, *others = cluster.rng.sample(cluster.servers, len(cluster.servers))
     order_recovery([mistaken])
-    mistaken.start()
-    await write(cluster, [mistaken], "mistake")
-    await write(cluster, others, "real")
+    with cut_between(cluster, [mistaken]):
+        mistaken.start()
+        await write(cluster, [mistaken], "mistake")
+        await write(cluster, others, "real")
     await asyncio.sleep(90)  # until an agent counts as silent
     await expect_two_leaders(cluster, [mistaken], others)
     for server in others * 2:
@@ -238,9 +266,87 @@ async def restart_after_a_mistake(cluster: Cluster) -> None:
 
         await cluster.within(10, "restart", error)
         if cluster.scheduler.seed % 2:  # else the operator waits only for the process
-            await write(cluster, others, "real")
-    await write(cluster, others, "real")
+            await expect_value(server, "real")
+    await expect_value(others[0], "real")
     await keep(cluster, others, [mistaken], "real")
+
+
+async def use_a_key(cluster: Cluster) -> bool:
+    """For an odd seed, restart the cluster with a gossip key, and return True."""
+    if has_key := cluster.scheduler.seed % 2 == 1:
+        for agent in cluster.agents:
+            agent.crash(loses_power=False)
+            agent.keys["encrypt"] = base64.b64encode(b"k" * 32).decode()
+        for agent in cluster.agents:
+            agent.start()
+        await Recovery(cluster).verify()
+    return has_key
+
+
+async def recover_beside_a_leader(cluster: Cluster) -> None:
+    """The other servers were never lost. The server may reach only their followers."""
+    await use_a_key(cluster)
+    mistaken, *others = cluster.rng.sample(cluster.servers, len(cluster.servers))
+    order_recovery([mistaken])
+    await write(cluster, others, "real")
+    leader = leader_of(others)
+    links = [(mistaken, leader), (leader, mistaken)] if cluster.scheduler.seed % 4 > 1 else []
+    with cluster.network.disturbed(links, CUT):
+        mistaken.start()
+        await asyncio.sleep(5)
+    assert {each.driver.cluster_id for each in others} == {mistaken.driver.cluster_id}
+    with mistaken.files.open_file(f"{DATA_DIR}/raft/peers.json.unused", "r") as file:
+        assert mistaken.driver.server_id in file.read()
+    await keep(cluster, cluster.servers, [], "real")
+
+
+async def heal_after_a_recovery(cluster: Cluster) -> None:
+    """A minority is cut off and recovered, perhaps twice. The links heal at any time."""
+    has_key = await use_a_key(cluster)
+    allow_two_histories(cluster)
+    rng = cluster.rng
+    servers = rng.sample(cluster.servers, len(cluster.servers))
+    count = rng.randint(1, len(servers) // 2)
+    recovered, old = servers[:count], servers[count:]
+    sessions = {}
+    with cut_between(cluster, recovered):
+        await asyncio.sleep(rng.choice((5, 60)))
+        for _ in range(rng.randint(1, 2)):
+            order_recovery(recovered)
+            for server in recovered:
+                server.start()
+            await write(cluster, recovered, "recovered")
+        await write(cluster, old, "old")
+        await asyncio.sleep(rng.uniform(0, rng.choice((1, 200))))
+        for server in recovered[0], old[0]:
+            reply = await cluster.http(server, "PUT", "/v1/session/create", '{"TTL": "15s"}')
+            sessions[server] = reply.json()["ID"]
+    await asyncio.sleep(10)
+    # The old side may have removed the others from its list. Then only gossip and a key find them.
+    listed = {each.id for each in old[0].driver.configuration.servers}
+    is_listed = any(each.driver.server_id in listed for each in recovered)
+    paused = [recovered, old] if is_listed else [recovered]
+    await expect_refusals(cluster, *paused)
+    await asyncio.sleep(90)
+    await expect_refusals(cluster, *paused, old if has_key else [])
+    await expect_two_leaders(cluster, recovered, old)
+    for side in paused:
+        await expect_value(side[0], "old" if side is old else "recovered")
+        for path in "snapshot", "health/service/consul", f"session/info/{sessions[side[0]]}":
+            reply = await cluster.http(side[0], "GET", f"/v1/{path}")
+            assert (reply.status, len(reply.body) > 5) == (200, True), (path, reply)
+
+    kept, stopped = rng.sample([recovered, old], 2)
+    for server in stopped:
+        await server.stop()
+    await asyncio.sleep(10)
+    assert (await cluster.http(kept[0], "PUT", "/v1/kv/side", "kept")).status == 200
+    if kept in paused:  # its session has a whole TTL again, and then expires
+        path = f"/v1/session/info/{sessions[kept[0]]}"
+        assert (await cluster.http(kept[0], "GET", path)).json()
+        await asyncio.sleep(60)
+        assert not (await cluster.http(kept[0], "GET", path)).json()
+    await keep(cluster, kept, stopped, "kept")
 
 
 async def return_after_a_failed_recovery(cluster: Cluster) -> None:
@@ -295,3 +401,13 @@ def test_a_recovery_leaves_one_cluster(simulated_cluster: Simulator, script: Any
 @pytest.mark.parametrize("servers", [3, 5])
 def test_left_out_servers_return_at_any_time(simulated_cluster: Simulator, servers: int) -> None:
     simulated_cluster.play(return_at_any_time, seeds="0-5", servers=servers)
+
+
+@pytest.mark.slow
+@pytest.mark.simulated_cluster(engine="raft")
+@pytest.mark.parametrize("servers", [3, 5])
+@pytest.mark.parametrize("script", [recover_beside_a_leader, heal_after_a_recovery])
+def test_two_leaders_never_both_write(
+    simulated_cluster: Simulator, script: Any, servers: int
+) -> None:
+    simulated_cluster.play(script, seeds="0-3", servers=servers)

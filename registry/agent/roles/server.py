@@ -5,7 +5,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import override
 
@@ -59,10 +59,11 @@ from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.build import build_server
 from registry.server.change_feed import RowView
+from registry.server.cluster.former_servers import FormerServers, read_former_servers
 from registry.server.cluster.left_out import validate_not_left_out
 from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
-from registry.server.damage import diagnose, store_error
+from registry.server.damage import closed_on_error, diagnose, store_error
 from registry.server.extensions import server_hook
 from registry.server.host import CallTable, Host, ServerPlugins
 from registry.server.skipping import log_failure, read_skipped
@@ -116,7 +117,7 @@ class ServerRole(AgentRole):
         self._log_engines = plugins.log_engines
         self._has_tried_joins = asyncio.Event()
         self._limits = RequestLimits(config.limits.request_limits, metrics, time.monotonic)
-        try:
+        with closed_on_error(store):
             engines = _LogEngines(plugins, config.first_engine)
             # Our cluster may already exist at a join address or in another log engine. If there is
             # such a place, `Bootstrap` looks there before it creates a cluster.
@@ -139,7 +140,8 @@ class ServerRole(AgentRole):
                 accepting_foreign=self._foreign_tls.context,
             )
             settings = server_settings(config, node_id, data_dir, self.security, plugins)
-            settings = replace(settings, is_recovered=is_recovered)
+            former = read_former_servers(data_dir / "raft") if data_dir else FormerServers()
+            settings = replace(settings, is_recovered=is_recovered, former_servers=former)
             host = Host(
                 gossip=ServerGossip(settings.facts.as_member(), self.pools),
                 plugins=_server_plugins(config, plugins),
@@ -176,11 +178,6 @@ class ServerRole(AgentRole):
                 extend=lambda parts: plugins.from_features(server_hook, parts),
                 caches=caches,
             )
-        except BaseException as cause:
-            with closing(store):
-                if isinstance(cause, Exception) and (found := self.diagnose(cause)) is not cause:
-                    raise found from cause
-            raise
         self.backend = self.server
         self.limited_backend = LimitedServer(self.server, config, self._limits, metrics)
         self.datacenters = self.server.datacenters

@@ -84,7 +84,9 @@ async def two_sides(server: Server, caller: Caller) -> list[Finding]:
     leaders = sorted(each.node for each in answers.values() if each.leads)
     found = "The servers run as two clusters with separate data"
     if len(leaders) > 1:
-        found = f"There are two leaders, {' and '.join(leaders)}, and both accept writes"
+        found = f"There are two leaders, {' and '.join(leaders)}"
+        if server.rivals.name:
+            found += f", so {caller.agent.node_name} refuses writes until one side is stopped"
     finding = Finding(
         severity="critical" if len(leaders) > 1 else "warning",
         text=f"{found}. The sides are ({sides.own}) and ({sides.other}).",
@@ -103,7 +105,8 @@ async def answers_of_two_sides(server: Server) -> Mapping[str, PeersAnswer]:
     asked = await server.peers.ask_each(
         sorted(ids), PeersCall(confirmed=True), limit_s=SIDE_ANSWER_S, here=server.ask
     )
-    answers = {
+    answers = dict(server.rivals.other_side)  # gossip may not list these servers
+    answers |= {
         server.peers.address_of(server_id): answer
         for server_id, answer in asked.items()
         if isinstance(answer, PeersAnswer)

@@ -13,8 +13,11 @@ write that was never acknowledged may appear.
 
 The servers that are left out still have the old list, and could outvote the recovered servers. So
 the cluster gets a new id, computed from the old id and the list: all survivors compute the same id,
-and ignore every other server until it is wiped (R-60). `left_out` keeps those servers from
-starting. Survivors whose logs have diverged cannot both be right: a server whose entries contradict
+and ignore every other server until it is wiped (R-60). `needless_recovery` calls the recovery off
+if those servers have a leader, `left_out` keeps them from starting afterwards, and `rivals` pauses
+the writes if there are two leaders all the same.
+
+Survivors whose logs have diverged cannot both be right: a server whose entries contradict
 the leader's log stops, and must be wiped too.
 
 A recovery counts for the old id only once an entry has been applied after it. So an operator can
@@ -25,6 +28,7 @@ Source: consensus.md, R-59, R-60.
 
 import hashlib
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -43,7 +47,10 @@ from registry.raft.shell.disk import RECOVERED, DiskLog, EngineNotes, LeftLog, S
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
 from registry.runtime.private_files import make_private_directory, remove_tree
+from registry.server.cluster.former_servers import add_former_servers, read_former_servers
 from registry.server.cluster.seeding import lacks_seed
+from registry.state.indexes import APPLIED
+from registry.storage.keys import decode_u64
 from registry.storage.store import Store
 
 logger = logging.getLogger("registry.server.recovery")
@@ -75,6 +82,7 @@ Use this directory to recover a cluster that has lost its quorum for good.
    server port. With "non_voter" a server has no vote until a leader promotes it.
 3. Put it beside this file on each of these servers, and start them. Each reads it once and
    deletes it. Changes that were in progress when the quorum was lost may take effect or be lost.
+   A server that finds a leader in its old cluster does not recover, and renames the file.
 
 A cluster on a log engine continues on Raft, without the entries that only the engine has. List only
 the server with the highest index, because a majority of the servers may lack its last entries.
@@ -87,6 +95,45 @@ class _Peer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id: str
     address: str
     non_voter: bool = False
+
+
+class OldCluster(msgspec.Struct, frozen=True):
+    """The cluster that a recovery would leave."""
+
+    #: Its id, and its id before a recovery that could commit nothing.
+    ids: tuple[str, ...]
+    others: tuple[Peer, ...]
+    own_address: str
+
+
+def cluster_to_recover(directory: Path, store: Store, server_id: str) -> OldCluster | None:
+    """Return the cluster that `recover_from_file` would leave, or None if it would not. Blocks."""
+    order = None
+    with suppress(OSError):  # `recover_from_file` reports it
+        if (directory / PEERS_FILE).exists() and (directory / INFO_FILE).exists():
+            _, order = _read_order(directory / PEERS_FILE)
+    if order is None:
+        return None
+    log = DiskLog(store)
+    if log.identity is None or log.recovery == order:
+        return None
+    applied = store.get(APPLIED)
+    former_id = log.last_used_cluster_id(decode_u64(applied) if applied else 0)
+    servers = (*log.configuration.servers, *read_former_servers(directory).current())
+    return OldCluster(
+        ids=(log.identity.cluster_id, former_id),
+        others=tuple(each for each in servers if each.id != server_id),
+        own_address=next((each.address for each in servers if each.id == server_id), ""),
+    )
+
+
+def _read_order(peers: Path) -> tuple[bytes, str]:
+    """Return the file's content, and a text that identifies this file.
+
+    With that text, the recovery is not repeated if a crash prevents the file's deletion.
+    """
+    raw = peers.read_bytes()
+    return raw, f"{peers.stat().st_mtime_ns} {hashlib.sha256(raw).hexdigest()}"
 
 
 def recover_from_file(directory: Path, store: Store, machine: Machine, server_id: str) -> bool:
@@ -115,17 +162,15 @@ def recover_from_file(directory: Path, store: Store, machine: Machine, server_id
             return False
         if not peers.exists():
             return False
-        raw = peers.read_bytes()
-        modified_ns = peers.stat().st_mtime_ns
+        raw, order = _read_order(peers)
     except OSError as error:
         raise StorageError(f"cannot use the directory {directory}: {error}") from error
-    # Identifies this file, so that the recovery is not repeated if a crash prevents its deletion.
-    order = f"{modified_ns} {hashlib.sha256(raw).hexdigest()}"
     log = DiskLog(store)
     is_new = log.recovery != order
     if is_new:
         servers = read_peers(raw, log.configuration, file=str(peers))
         _validate(servers, log, server_id, file=str(peers))
+        add_former_servers(directory, log.configuration.servers, servers)
         _recover(servers, order, log, store, machine, directory / SNAPSHOTS)
     # Earlier snapshots contain the old list of servers, so they must never be sent to a peer.
     remove_tree(directory / SNAPSHOTS)

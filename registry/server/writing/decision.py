@@ -14,6 +14,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     #: An operator has frozen the servers, and the command does not change the freeze.
     is_frozen: bool
+    #: The cluster has another leader, and reads do not wait for the command.
+    has_rival: bool
     #: The cluster is not yet known to have `WRITING_LEVEL`.
     may_lack_writing_level: bool
     #: The command, or a field that it sets, was introduced after the first feature level.
@@ -24,6 +26,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 class Step(enum.Enum):
     REFUSE_AS_FROZEN = enum.auto()  # `apply` would too, but clients' retries would fill the log
+    REFUSE_AS_SPLIT = enum.auto()
     REACH_WRITING_LEVEL = enum.auto()
     CHECK_NEEDED_LEVEL = enum.auto()
     PROPOSE_PARTS = enum.auto()
@@ -33,6 +36,8 @@ def decide(facts: Facts) -> list[Step]:
     """Return the steps that come before the submission, in their order."""
     if facts.is_frozen:
         return [Step.REFUSE_AS_FROZEN]
+    if facts.has_rival:
+        return [Step.REFUSE_AS_SPLIT]
     steps = []
     if facts.may_lack_writing_level:
         steps.append(Step.REACH_WRITING_LEVEL)

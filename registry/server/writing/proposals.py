@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import cache, partial
 from typing import Any, Final
 
-from registry.errors import ServersFrozen
+from registry.errors import ServersFrozen, TwoLeaders
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.clocks import LeaderClock
 from registry.server.consensus import Consensus
@@ -27,6 +27,8 @@ from registry.state.base import (
     Transaction,
 )
 from registry.state.catalog.commands import Deregister, Register
+from registry.state.cluster import RaiseIndexes
+from registry.state.data_loss import MarkComplete, MarkIncomplete
 from registry.state.freeze import FROZEN, SetFreeze
 from registry.state.level import needed_level
 from registry.state.limits import (
@@ -45,6 +47,9 @@ Observer = Callable[[Any, asyncio.Future[Any]], None]
 _NODE_COMMANDS: Final = (Register, Deregister)
 _NODE_WEIGHT: Final = 4
 
+#: After a recovery, catalog reads wait for these commands. They change no data of clients.
+_FOR_READS: Final = (MarkIncomplete, MarkComplete, RaiseIndexes)
+
 
 class Proposer:
     """Proposes the commands of one server."""
@@ -56,7 +61,10 @@ class Proposer:
         levels: FeatureLevels,
         clock: LeaderClock,
         recorder: Recorder,
+        rival: Callable[[], str],
     ) -> None:
+        """`rival` returns the name of another leader of this cluster, or ""."""
+        self._rival = rival
         self._consensus = consensus
         self._machine = machine
         self._levels = levels
@@ -81,7 +89,8 @@ class Proposer:
         `checked` are the permissions that were verified for the command (see `Rechecked`).
 
         Raises `OutOfRange` for values that no field can hold, and `ServerTooOld` for a command that
-        needs a higher level. In both cases nothing was proposed. Raises `ServersFrozen`.
+        needs a higher level. In both cases nothing was proposed. Raises `ServersFrozen` and
+        `TwoLeaders`.
         """
         began_s = time.perf_counter()
         need = needed_level(command)
@@ -89,6 +98,8 @@ class Proposer:
             match step:
                 case Step.REFUSE_AS_FROZEN:
                     raise ServersFrozen()
+                case Step.REFUSE_AS_SPLIT:
+                    raise TwoLeaders(self._rival())
                 case Step.REACH_WRITING_LEVEL:
                     await self.reach_writing_level()
                 case Step.CHECK_NEEDED_LEVEL:
@@ -116,6 +127,7 @@ class Proposer:
     def _facts(self, command: Command, need: Need) -> Facts:
         return Facts(
             is_frozen=self._machine.freeze.is_on and type(command) is not SetFreeze,
+            has_rival=bool(self._rival()) and not isinstance(command, _FOR_READS),
             may_lack_writing_level=not self._levels.has_writing_level,
             needs_level=need.level > 1,
             is_large=isinstance(command, _NODE_COMMANDS)
