@@ -299,7 +299,7 @@ CAMPAIGNS = {
         "from the previous version, from pip to the archive, to a next one, and back, under load",
         _tests(
             "tests/upgrades/test_rolling.py tests/upgrades/test_old_clusters.py "
-            "-s -rs --timeout=1800"
+            "tests/upgrades/test_two_leaders.py -s -rs --timeout=1800"
         ),
     ),
 }
