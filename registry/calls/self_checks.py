@@ -9,11 +9,11 @@ from registry.calls.base import Call
 from registry.errors import PermissionDenied
 from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
-from registry.values.findings import Finding
+from registry.values.findings import HIDDEN_CHECK, Finding
 
 #: Shown in place of the findings that a token may not see. An empty list would look healthy.
 HIDDEN = Finding(
-    check="hidden",
+    check=HIDDEN_CHECK,
     severity="unknown",
     text="The registry has found a problem that this token is not allowed to read.",
     remedy="Use a token with operator:read, node:read and service:read.",

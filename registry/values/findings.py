@@ -12,6 +12,8 @@ SEVERITIES: tuple[Severity, ...] = get_args(Severity)
 
 #: Names of the self-checks for "a server answers" and "it can use its log engine".
 SERVERS, LOG_ENGINE = "servers", "log-engine"
+#: The check of the finding that stands for those which a token may not read.
+HIDDEN_CHECK = "hidden"
 
 #: Names of the self-checks for "a server could restart" and "it could reconnect over TLS".
 RESTART, TLS = "restart", "tls"

@@ -69,15 +69,21 @@ class Reader:
             self.leader, self.failure = "", error.text
             self.is_cut_off = error.is_leaderless
 
-    def get(self, path: str, parameters: Mapping[str, Any] | None = None) -> Response:
+    def get(
+        self,
+        path: str,
+        parameters: Mapping[str, Any] | None = None,
+        *,
+        timeout_s: float = TIMEOUT_S,
+    ) -> Response:
         try:
             asked = {**(parameters or {}), "stale": not self.leader}
-            answer = self._client.get(path, asked, timeout=TIMEOUT_S)
+            answer = self._client.get(path, asked, timeout=timeout_s)
         except ApiError as error:
             if not self.leader or not error.is_leaderless:
                 raise
             self.leader = ""
-            return self.get(path, parameters)
+            return self.get(path, parameters, timeout_s=timeout_s)
         if (age_s := stale_s(answer)) is not None:
             self.stale_s = max(self.stale_s or 0, age_s)
         self.incomplete = self.incomplete or answer.incomplete

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -25,9 +26,9 @@ from registry.cli.on_call.servers import (
     read_servers,
 )
 from registry.cli.responses import decode
-from registry.client import ApiError
+from registry.client import AgentUnreachable, ApiError
 from registry.values.catalog import CRITICAL, WARNING
-from registry.values.findings import SERVERS, Finding
+from registry.values.findings import HIDDEN_CHECK, SERVERS, Finding
 from registry.values.health.capacity import CheckState, ServiceState, deciding_first, triage
 from registry.values.health.failures import Diagnosis
 from registry.values.text.goflags import switch
@@ -45,6 +46,13 @@ _NOT_RUN = Finding(
     text="The self-checks did not run.",
     remedy="Ask a running server of this version, with a valid token.",
 )
+
+_NOT_RUN_WITHOUT_DATA = msgspec.structs.replace(
+    _NOT_RUN, remedy="A server without data cannot check tokens. Its log says what it waits for."
+)
+
+#: How long to wait for the self-checks of a server without data: one wait for a leader, and a bit.
+_WITHOUT_DATA_S = 9
 
 
 class Report(Diagnosis, frozen=True):
@@ -111,13 +119,45 @@ def status(call: Invocation) -> int:
     call.validate_argument_count(0)
     with fails_as("Error reading the status"):
         reader = Reader(call, needs_server=False)
-        report = _read_report(reader)
+        report = _report_without_data(reader) if _lacks_data(reader) else _read_report(reader)
     if call.wants_json:
         reader.print_json(msgspec.to_builtins(report))
     else:
         _print_report(report, None if call["all"] else ROWS_MAX)
         reader.warn_of_limits()
     return reader.exit_status(report.exit_status()) if reader.leader else OUTAGE
+
+
+def _lacks_data(reader: Reader) -> bool:
+    """Whether the server that answers is new or emptied, and has no leader to get data from."""
+    return not (reader.leader or reader.failure) and reader.optional("/v1/status/peers") == []
+
+
+def _report_without_data(reader: Reader) -> Report:
+    """Read only the self-checks, because each other read would wait for a leader in vain."""
+    found = []
+    with suppress(ApiError, AgentUnreachable):
+        found = reader.get("/v1/operator/findings", timeout_s=_WITHOUT_DATA_S).json()
+    # No token would show the hidden findings, because this server knows none.
+    findings = [each for each in decode(found, list[Finding]) if each.check != HIDDEN_CHECK]
+    return Report(
+        **{"failures": [], **msgspec.structs.asdict(triage((), []))},
+        leader="",
+        servers=[],
+        problems=[
+            "The server that answers has no data yet, and only a leader can send it some.",
+            "If the cluster is new, check that the other servers run and have joined. Otherwise "
+            "run `registry status` on a server that has its data, and see "
+            '"Lost quorum" in `registry docs operations`.',
+        ],
+        services=None,
+        findings=findings or [_NOT_RUN_WITHOUT_DATA],
+        absent_nodes=[],
+        not_synced=[],
+        out_of_service=[],
+        comparison=None,
+        comparison_error="this server has no data",
+    )
 
 
 def _read_report(reader: Reader) -> Report:
