@@ -81,5 +81,5 @@ EventAction = OpenEnum[Literal[
     "refused", "stopped", "overridden", "overtaken",
     # Of releases and rollouts
     "made", "approved", "step", "held", "paused", "resumed", "waiting", "running", "applied",
-    "promoted", "untried", "failed", "unconfirmed", "aborted", "replaced",
+    "promoted", "untried", "failed", "unconfirmed", "aborted", "rejected", "replaced",
 ]]  # fmt: skip

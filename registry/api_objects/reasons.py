@@ -4,15 +4,17 @@ The state stores a `Cause` and a detail. The sentence is made when it is shown, 
 change without a feature level. No code looks into a sentence or a detail.
 """
 
+from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
+from registry.api_objects.release_plans import RollbackChoiceObject
 from registry.api_objects.rollouts import State
 from registry.enums import OpenEnum
 
 #: Servers store these, so a new cause needs a feature level. Without a cause, the detail is the
 #: whole reason, such as what the leader has observed, or the message of a `promote`.
 Cause = OpenEnum[Literal[
-    "", "rolled-back", "already-served",
+    "", "rolled-back", "rejected", "already-served",
     # Why a release has no steps
     "first", "immediate", "rollback", "removal", "no-change", "unused-profiles", "no-instance",
     "no-follower", "left-untried",
@@ -43,6 +45,7 @@ _WAITING: Final[dict[Cause, str]] = {
 }
 SENTENCES: Final[dict[Cause, str]] = {
     "rolled-back": "{detail}",  # the message of the rollback
+    "rejected": "{detail}",  # likewise
     # The rollout only records the served files as the newest files. It is stored as aborted,
     # because no other state leaves the instances and a running rollout alone.
     "already-served": "it has these files already, and they are now its newest files",
@@ -96,3 +99,26 @@ def failure_text(number: int) -> str:
 def status_advice(app: str) -> str:
     command = f"`registry release status {app or 'APP'}`"
     return f"{command} shows what to do"
+
+
+_CHOICES: Final = {
+    "served": "undo the served release",
+    "running": "end the rollout of release",
+    "waiting": "reject the waiting release",
+}
+
+
+def choices_text(app: str, choices: Iterable[RollbackChoiceObject]) -> str:
+    """Return one sentence with the command for each release that a rollback can name."""
+    return " ".join(
+        f"To {_CHOICES[each.state]} {each.release}, run "
+        f"`registry release rollback {app} -release={each.release}`."
+        for each in choices
+    )
+
+
+def other_rollout_text(app: str, named: int, running: int) -> str:
+    return (
+        f"{app} is rolling out release {running}, not {named}, so nothing was changed: review it "
+        f"with `registry release diff {running}`"
+    )

@@ -87,7 +87,7 @@ class ReleaseDriftObject(ApiObject, frozen=True):
 
     The `Action` is `contained` if the override is dropped because the files now have its value. It
     is `hides` if the override masks a change in the files, whose new value is `FileValue`. A secret
-    has no `Value`.
+    has no `Value`. `AllProfiles` tells an override for all profiles from one for `default`.
     """
 
     application: str
@@ -96,6 +96,7 @@ class ReleaseDriftObject(ApiObject, frozen=True):
     action: DriftAction
     value: Any = UNSET
     file_value: Any = UNSET
+    all_profiles: bool = False
 
 
 class ReleaseComparisonObject(ApiObject, frozen=True):
@@ -139,12 +140,21 @@ class PlannedApplicationObject(ApiObject, frozen=True):
     gaps: list[RolloutGapObject]
 
 
+class RollbackChoiceObject(ApiObject, frozen=True):
+    """A release that a rollback can name in `Release`."""
+
+    release: int
+    state: Literal["served", "running", "waiting"]
+
+
 class ReleaseOutcomeObject(ApiObject, frozen=True):
     """The result of `apply`. `Number` is the new release, or 0 if none was made.
 
     `Changed` says whether anything is written. Applications in `Behind` are left with older files
     than their repository. `Unclaimed` applications are no longer in the directory. `Foreign`
     applications are in it, but belong to another repository and are left alone.
+
+    A rollback `Undoes` one release, and `AlsoEnds` lists the releases that must end with it.
     """
 
     number: int
@@ -157,13 +167,16 @@ class ReleaseOutcomeObject(ApiObject, frozen=True):
     foreign: list[str]
     taken_over: list[str]
     warnings: list[str]
+    undoes: int = 0
+    also_ends: list[int] = msgspec.field(default_factory=list)
 
 
-class ReleasePlanObject(ReleaseOutcomeObject, frozen=True):
+class ReleasePlanObject(ReleaseOutcomeObject, frozen=True, kw_only=True):
     """What `apply` would answer, with the changes. Pass `Base` to `apply` to detect a stale plan.
 
     `More`: changes may be missing, because they are too many or the token may not read them. If
-    files are `Missing`, nothing else is known yet: ask again with their content.
+    files are `Missing`, nothing else is known yet: ask again with their content. A rollback has
+    `Choices` if a release waits for approval, and the request names neither `Release` nor `To`.
     """
 
     missing: list[str]
@@ -172,3 +185,4 @@ class ReleasePlanObject(ReleaseOutcomeObject, frozen=True):
     changes: list[ReleaseChangeObject]
     overrides: list[ReleaseDriftObject]
     more: bool
+    choices: list[RollbackChoiceObject] = msgspec.field(default_factory=list)

@@ -18,6 +18,7 @@ class ReleaseStandingObject(ApiObject, frozen=True):
 
     `Withdrawn`: the release was rolled back, during its rollout or later. `Removed`: the release
     removes the application. `MayApprove`: it waits for an approval that this token can give.
+    `Rejected`: it is `aborted`, and was never served. `ApprovedBy` and `RejectedBy` name people.
     """
 
     application: str
@@ -28,6 +29,9 @@ class ReleaseStandingObject(ApiObject, frozen=True):
     withdrawn: bool
     removed: bool
     may_approve: bool
+    rejected: Annotated[bool, Since(7)] = False
+    approved_by: Annotated[str, Since(7)] = ""
+    rejected_by: Annotated[str, Since(7)] = ""
 
 
 class ReleaseObject(ApiObject, frozen=True):

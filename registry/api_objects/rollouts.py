@@ -5,11 +5,12 @@ level.
 """
 
 import enum
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
 
 from registry.api_objects.base import ApiObject
+from registry.values.fields.levels import Since
 
 
 class State(enum.StrEnum):
@@ -93,7 +94,8 @@ class RolloutObject(ApiObject, frozen=True):
 
     `Taken` counts the instances that were given the release, and `Ready` those that run it and pass
     their checks. `Instances` lists up to 200, those with problems first. `RequestedBy` is the
-    author, shown to tokens that may approve.
+    author, shown to tokens that may approve. `Carries` has the earlier releases whose changes are
+    part of this rollout. `Rejected`: it is `aborted`, and was never served.
     """
 
     application: str
@@ -114,6 +116,10 @@ class RolloutObject(ApiObject, frozen=True):
     instances: list[RolloutInstanceObject]
     gaps: list[RolloutGapObject]
     terms: RolloutTermsObject | None
+    carries: Annotated[list[int], Since(7)] = msgspec.field(default_factory=list)
+    rejected: Annotated[bool, Since(7)] = False
+    approved_by: Annotated[str, Since(7)] = ""
+    rejected_by: Annotated[str, Since(7)] = ""
 
 
 class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):

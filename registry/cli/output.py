@@ -60,10 +60,11 @@ def say_now(text: str) -> None:
 
 
 def print_json(value: object) -> None:
-    """Print the result of a command for -format=json: one indented document."""
+    """Print the result of a command for -format=json: one indented document, or its bytes."""
     import json  # imported here: not every command needs it
 
-    text = json.dumps(value, indent=4, ensure_ascii=False)
+    encoded = isinstance(value, bytes) and value
+    text = encoded.decode() if encoded else json.dumps(value, indent=4, ensure_ascii=False)
     # Escape these control characters as JSON. Our escaping for terminals would make invalid JSON.
     print(re.sub(r"[\x7f-\x9f]", lambda found: f"\\u{ord(found[0]):04x}", text))
 

@@ -117,7 +117,7 @@ COMMANDS = {
     "release purge": ("release.reading", "Erase the files of stored releases"),
     "release remove": ("release.making", "Stop serving a repository"),
     "release resume": ("release.making", "Continue a paused rollout, or release waiting files"),
-    "release rollback": ("release.making", "Take the last release of an application back"),
+    "release rollback": ("release.rollback", "Take the last release of an application back"),
     "release set": ("release.making", "Release an override or a secret"),
     "release show": ("release.reading", "Show a release"),
     "release status": ("release.reading", "Show the releases of applications and instances"),

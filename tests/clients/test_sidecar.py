@@ -66,7 +66,8 @@ def release(agent: Client, files: dict[str, str]) -> None:
 
 
 def roll_back() -> None:
-    subprocess.run([sys.executable, "-m", "registry", "release", "rollback", "web"], check=True)
+    command = [sys.executable, "-m", "registry", "release", "rollback", "-detach", "web"]
+    subprocess.run(command, check=True)
 
 
 def wait_for_report(agent: Client, **expected: object) -> None:

@@ -70,14 +70,21 @@ WAYS_AROUND = {
     "-prune, then anew": [{"Files": {"db/default.yaml": "a: 1"}, "Prune": True}, {"Files": EVIL}],
     "remove, then anew": [{"Remove": "default"}, {"Files": {"web/prod.yaml": "a: evil"}}],
     "on top of a waiting one": [{"Files": EVIL}, setting("a", "9", Profile="dev")],
-    "back to a waiting one": [{"Files": EVIL}, rollback(), rollback(to=2), rollback()],
-    "back to a replaced one": [{"Files": EVIL}, setting("b", "9", Profile="dev"), rollback()],
+    "back to a waiting one": [
+        {"Files": EVIL},
+        rollback(Release=2),
+        rollback(to=2),
+        rollback(Release=0),
+    ],
+    "back to a replaced one": [
+        {"Files": EVIL},
+        setting("b", "9", Profile="dev"),
+        rollback(Release=0),
+    ],
     "a secret below an override": [
         setting("a", "evil", Secret=True),
         setting("b", "9", Profile="dev"),
-        rollback(),
-        rollback(),
-        rollback(),
+        *[rollback(Release=0)] * 3,
     ],
 }
 

@@ -31,6 +31,7 @@ RELEASE_EVENTS: dict[str, tuple[Event, str]] = {
     "failed": ("rolled-back", "failed and was rolled back"),
     "unconfirmed": ("rolled-back", "could not be confirmed and was rolled back"),
     "aborted": ("rolled-back", "was rolled back"),
+    "rejected": ("rolled-back", "was rejected"),
     "applied": ("rolled-back", "was rolled back"),  # only if the release undoes another
 }
 #: A release's action in the timeline -> what its author should do.

@@ -37,8 +37,10 @@ class Application(Fact, frozen=True):
 
 
 def state_of(standing: ReleaseStandingObject | RolloutObject | UnfinishedObject) -> str:
-    """Return a release's state for one application, or "paused", "withdrawn" or "removed"."""
+    """Return a release's state for one application, or a more exact word such as "paused"."""
     state: str = standing.state
+    if not isinstance(standing, UnfinishedObject) and standing.rejected:
+        return "rejected"
     if isinstance(standing, ReleaseStandingObject):
         if state in ("applied", "promoted", "untried") and standing.withdrawn:
             return "withdrawn"

@@ -2,7 +2,6 @@
 
 import os
 import sys
-from collections import defaultdict
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,26 +22,19 @@ from registry.cli.command import (
     without_unset,
 )
 from registry.cli.on_call import screen
-from registry.cli.output import print_json
 from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.holds import has_newer_correction, hold_advice
 from registry.cli.release.outcomes import (
     REFUSED,
-    ROLLED_BACK,
-    Follower,
-    current_text,
-    read_applications,
-    statuses_of,
 )
-from registry.cli.release.plans import names_text, print_forecast, print_plan, print_stopped, warn
+from registry.cli.release.plans import print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import (
     REASON,
-    application_argument,
-    put,
     read_application,
-    release_number,
     steer,
 )
+from registry.cli.release.sending import DETACH, apply_plan, report, review, send
+from registry.cli.release.values import print_exact
 from registry.cli.responses import Decoded, decode
 from registry.values.text.durations import format_duration
 from registry.values.text.goflags import Flag, switch
@@ -80,12 +72,12 @@ _OF_DIRECTORY = (
     *_TERMS,
     FORMAT,
 )
-_DETACH = switch("detach", "Do not wait for the end of the rollout.")
+
 _OF_OVERRIDE = (
     Flag("profile", "Only for this profile.", default="", metavar="name"),
     REASON,
     *_TERMS,
-    _DETACH,
+    DETACH,
     FORMAT,
 )
 
@@ -135,7 +127,7 @@ def plan(call: Invocation) -> int:
     _, answer = _plan_directory(call, {})
     found = answer.value
     if call.wants_json:
-        print_json(answer.json)
+        print_exact(answer.json)
     else:
         screen.say(f"Repository {found.repository}", screen.BOLD)
         print_plan(found, lists_all_files=True)
@@ -154,7 +146,7 @@ def plan(call: Invocation) -> int:
     Flag("base", "Fail if the plan that printed this value is outdated.", default=""),
     *_OF_DIRECTORY,
     REASON,
-    _DETACH,
+    DETACH,
     flags_anywhere=True,
 )
 def apply(call: Invocation) -> int:
@@ -172,56 +164,19 @@ def apply(call: Invocation) -> int:
         raise UsageError("Missing -m with the reason for the release")
     body, answer = _plan_directory(call, {"Message": call["m"]})
     found = answer.value
-    _review(call, found)
+    review(call, found)
     # An empty -base is probably a script's unset variable.
     if found.changed and "base" in call.flags.given and not call["base"]:
         raise CommandError("Error! There are changes, but -base is empty: pass that of a new plan")
-    outcome = _apply(call, {**body, "Base": call["base"] or found.base})
-    return _report(call, outcome, waits=not call["detach"])
-
-
-@command(
-    "release rollback [options] APP",
-    Flag(
-        "to", "The release to return to; by default the one before.", default="", metavar="number"
-    ),
-    switch("now", "Return all instances at once, not a quarter at a time."),
-    REASON,
-    FORMAT,
-    flags_anywhere=True,
-)
-def rollback(call: Invocation) -> int:
-    """Ends the rollout of an application, or else returns it to what it was served before.
-
-    Its secrets stay as they are, and so do all other applications. After a rollback of files, new
-    files are held: revert or correct the change, and then run `release resume`.
-
-    $ registry release rollback web
-    $ registry release rollback web -to=41
-    """
-    advice = (
-        "`registry release rollback APP` undoes one release, and -to={number} returns to that one"
-    )
-    app = application_argument(call, advice)
-    number = call["to"] and release_number(call["to"])
-    body = {"Rollback": {"Application": app} | without_unset({"To": number}), "Now": call["now"]}
-    body["Message"] = call["m"]
-    found = decode(_send(call, "plan", body), ReleasePlanObject)
-    _review(call, found)
-    if not found.changed:
-        raise CommandError(
-            f"Error! Nothing was rolled back: {app} is on release {number}. To undo that release, "
-            "leave out -to"
-        )
-    # Send no `Base`, because a concurrent release must not stop a rollback.
-    return _report(call, _apply(call, body), waits=False)
+    outcome = apply_plan(call, {**body, "Base": call["base"] or found.base})
+    return report(call, outcome, waits=not call["detach"])
 
 
 @command(
     "release resume [options] APP...",
     switch("force", "Release the files even if they still have a value that was rolled back."),
     REASON,
-    _DETACH,
+    DETACH,
     flags_anywhere=True,
 )
 def resume(call: Invocation) -> int:
@@ -243,7 +198,7 @@ def resume(call: Invocation) -> int:
         except CommandError as error:  # the other applications go on
             print(error, file=sys.stderr)
             statuses.add(REFUSED)
-    statuses.update(_report(call, each, waits=not call["detach"]) for each in outcomes if each)
+    statuses.update(report(call, each, waits=not call["detach"]) for each in outcomes if each)
     return min(statuses - {0}, default=0)
 
 
@@ -257,12 +212,12 @@ def _resume(call: Invocation, app: str) -> Decoded[ReleaseOutcomeObject] | None:
         return None
     body = {"Resume": app, "Message": call["m"] or screen.excerpt(f"Resume {app}")}
     body["Force"] = call["force"]
-    found = decode(_send(call, "plan", body), ReleasePlanObject)
-    _review(call, found)
+    found = decode(send(call, "plan", body), ReleasePlanObject)
+    review(call, found)
     if found.stopped:
         sys.stdout.flush()
         raise CommandError(f"Error! {screen.plain(found.stopped[0].reason)}")
-    outcome = _apply(call, {**body, "Base": found.base})
+    outcome = apply_plan(call, {**body, "Base": found.base})
     if outcome.value.applications:
         # The files have taken over a paused rollout, unless they wait for approval or a secret.
         rollout = (known := read_application(call, app)) and known.rollout
@@ -277,6 +232,8 @@ def _resume(call: Invocation, app: str) -> Decoded[ReleaseOutcomeObject] | None:
     "release set [options] APP NAME=VALUE...",
     switch("secret", "Encrypt the value. It may be - for standard input, or @FILE."),
     switch("json", "Read the value as JSON, to change its type. Text then needs double quotes."),
+    switch("keep-own", "Accept that a profile keeps its own override or secret."),
+    switch("force", "Create the application even if its name looks like a typo."),
     *_OF_OVERRIDE,
     flags_anywhere=True,
 )
@@ -284,14 +241,16 @@ def set_(call: Invocation) -> int:
     """Releases values without changing the files: overrides in an emergency, or secrets.
 
     An override gets the type of the value that it replaces. It beats all files of its application
-    until they have its value, or until `release unset`.
+    until they have its value, or until `release unset`. It is refused if a profile that it names
+    would keep another value. A secret of one line loses its line end.
 
     $ registry release set web -profile=prod db.pool=50 -m "Black Friday"
     $ registry release set web -json 'db.pool="auto"'
-    $ printf %s "$PASSWORD" | registry release set web -secret db.password=-
+    $ echo "$PASSWORD" | registry release set web -profile=prod -secret db.password=-
     """
     scope, pairs = _scope(call, "NAME=VALUE")
-    return _override(call, "Set", [{**scope, **_assignment(call, pair)} for pair in pairs])
+    values = [{**scope, **_assignment(call, pair)} for pair in pairs]
+    return _override(call, "Set", values, KeepOwn=call["keep-own"], Force=call["force"])
 
 
 @command("release unset [options] APP NAME...", *_OF_OVERRIDE, flags_anywhere=True)
@@ -312,9 +271,9 @@ def remove(call: Invocation) -> int:
     """
     name = call.only_argument("REPOSITORY")
     body = {"Remove": name, "Message": call["m"] or screen.excerpt(f"Remove {name}")}
-    outcome = _apply(call, body)
+    outcome = apply_plan(call, body)
     if outcome.value.applications or call.wants_json:
-        return _report(call, outcome, waits=False)
+        return report(call, outcome, waits=False)
     screen.say(f"Success! Release {outcome.value.number} has removed the repository {name}")
     return 0
 
@@ -334,22 +293,17 @@ def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
         value = read_data(value).decode() if call["secret"] else value
     except UnicodeDecodeError:
         raise CommandError(f"The value of {name} is not text: encode it, as in base64") from None
-    if call["secret"] and not call["json"] and value.endswith("\n") and value.count("\n") == 1:
-        warn(
-            f"the secret {name} ends with a newline, which is stored too. If `echo` or an editor "
-            "has added it, set the secret again with `printf %s`"
-        )
     kind = "json" if call["json"] else ""
     return {"Name": name, "Value": value} | without_unset({"Type": kind, "Secret": call["secret"]})
 
 
-def _override(call: Invocation, action: str, values: list[dict[str, Any]]) -> int:
+def _override(call: Invocation, action: str, values: list[dict[str, Any]], **fields: bool) -> int:
     message = call["m"] or screen.excerpt(f"{action} {', '.join(it['Name'] for it in values)}")
-    body = {action: values, "Message": message, **_terms(call)}
-    found = decode(_send(call, "plan", body), ReleasePlanObject)
-    _review(call, found)
-    outcome = _apply(call, {**body, "Base": found.base})
-    return _report(call, outcome, waits=not call["detach"])
+    body = {action: values, "Message": message, **fields, **_terms(call)}
+    found = decode(send(call, "plan", body), ReleasePlanObject)
+    review(call, found)
+    outcome = apply_plan(call, {**body, "Base": found.base})
+    return report(call, outcome, waits=not call["detach"])
 
 
 def _terms(call: Invocation) -> dict[str, Any]:
@@ -364,11 +318,6 @@ def _terms(call: Invocation) -> dict[str, Any]:
     return {"Now": call["now"], "Rollout": terms or None}
 
 
-def _send(call: Invocation, action: str, body: dict[str, Any]) -> object:
-    body = without_unset(body)
-    return put(call, f"{action} the release", f"/v1/release/{action}", json_body=body).json()
-
-
 def _send_directory[Answer: (ManifestObject, ReleasePlanObject)](
     call: Invocation, action: str, directory: Directory, fields: dict[str, Any], kind: type[Answer]
 ) -> tuple[dict[str, Any], Decoded[Answer]]:
@@ -377,7 +326,7 @@ def _send_directory[Answer: (ManifestObject, ReleasePlanObject)](
     try:
         while True:
             body = fields | directory.body(sent)
-            answer = Decoded(_send(call, action, body), kind)
+            answer = Decoded(send(call, action, body), kind)
             missing = answer.value.missing
             if sent.issuperset(missing):
                 return body, answer
@@ -403,63 +352,3 @@ def _plan_directory(
         "TakeOver": call["take-over"],
     }
     return _send_directory(call, "plan", directory, fields, ReleasePlanObject)
-
-
-def _review(call: Invocation, found: ReleasePlanObject) -> None:
-    if not call.wants_json:
-        print_plan(found, lists_all_files=False)
-
-
-def _apply(call: Invocation, body: dict[str, Any]) -> Decoded[ReleaseOutcomeObject]:
-    return Decoded(_send(call, "apply", body), ReleaseOutcomeObject)
-
-
-def _report(call: Invocation, answer: Decoded[ReleaseOutcomeObject], *, waits: bool) -> int:
-    """Print the result for each application, after its rollout if `waits`.
-
-    Return the exit status.
-    """
-    outcome = answer.value
-    statuses = {ROLLED_BACK if it.kind == "withdrawn" else REFUSED for it in outcome.stopped}
-    # Group the applications by release number. If the same files were applied before, some are
-    # still in the rollout of that earlier release.
-    by_release: dict[int, dict[str, Any]] = defaultdict(dict)
-    for planned, as_json in zip(outcome.applications, answer.json["Applications"], strict=True):
-        if planned.action != "ends":
-            by_release[planned.release][planned.application] = as_json
-    results = []
-    for number, json_by_app in sorted(by_release.items()):
-        follower = Follower(call, number, json_by_app)
-        standings = follower.standings(follower.wait(["running"] if waits else []).value)
-        for each in standings:
-            json_by_app[each.application] |= {"State": each.state, "Reason": each.reason}
-        statuses |= statuses_of(standings)
-        results.append((follower, standings))
-    if call.wants_json:
-        print_json(answer.json)
-    else:
-        _print_without_rollouts(call, outcome, is_success=not statuses)
-        for follower, standings in results:
-            follower.print_results(standings, is_success=not statuses)
-    print_stopped(outcome)
-    return min(statuses, default=0)
-
-
-def _print_without_rollouts(
-    call: Invocation, outcome: ReleaseOutcomeObject, *, is_success: bool
-) -> None:
-    """Print the parts of the outcome that have no rollout to follow."""
-    success = "Success! " * is_success
-    apps = outcome.applications
-    if ended := [each for each in apps if each.action == "ends"]:
-        words = "replaced" if ended[0].state == "replaced" else "rolled back"
-        names = [each.application for each in ended]
-        current = current_text(names, read_applications(call, names))
-        screen.say(f"{success}{current} The unfinished release was {words}")
-    elif outcome.number and all(each.release != outcome.number for each in apps):
-        result = "is served. No known application gets another value, so it has no rollout."
-        if stopped := [each.application for each in outcome.stopped]:
-            result = f"is stored, but not served to {names_text(stopped)}."
-        screen.say(f"{success}Release {outcome.number} of {outcome.repository} {result}")
-    if not (outcome.number or apps or outcome.stopped):
-        print("No changes.")

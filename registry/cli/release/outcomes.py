@@ -44,6 +44,7 @@ _STATES: Final = {
     "failed": (ROLLED_BACK, "failed and was rolled back"),
     "unconfirmed": (ROLLED_BACK, "was rolled back, as the servers could not tell whether it works"),
     "aborted": (ROLLED_BACK, "was rolled back"),
+    "rejected": (ROLLED_BACK, "was rejected"),
     "withdrawn": (ROLLED_BACK, "was served, and later rolled back"),
     "replaced": (UNFINISHED, "did not finish"),
     "removed": (0, "has removed {}"),
@@ -190,6 +191,21 @@ class Follower:
                 logged = news
             rollout, index = self._read_rollout(app, index, wait_s, release=self._number)
 
+    def wait_for_return(self, app: str) -> None:
+        """Wait while instances go back after a rollback, also beneath a rollout that goes on."""
+        try:
+            for number in (self._number, None):
+                rollout, index = self._read_rollout(app, release=number)
+                while rollout.phase == "returning":
+                    self._show(f"{app}: waiting for its instances to go back, a quarter at a time")
+                    rollout, index = self._read_rollout(app, index, release=number)
+        except KeyboardInterrupt:
+            print(f"\nThe rollback continues: see `registry release status {app}`", file=sys.stderr)
+            raise
+        finally:
+            if self._is_live and self._shown:
+                replace_line("")
+
     def _wait_for_watch(self, app: str) -> None:
         """Wait for the watch of this release, and of later untried releases that share its fate."""
         for number in (self._number, None):
@@ -238,6 +254,9 @@ class Follower:
         known = read_applications(self._call, apps)
         if "{}" not in sentence:
             text = f"{current_text(apps, known)} {text}"
+            text += f" by {standings[0].rejected_by}" if standings[0].rejected_by else ""
+        elif state == "applied" and known and not any(each.repository for each in known):
+            text = f"Release {self._number} is stored for {names_text(apps)}"  # it has no files
         elif any(each.release > self._number for each in known):  # a later release is served
             text = f"{current_text(apps, known)} {text.replace(' is ', ' was ', 1)}"
         text = "Success! " * is_success + text
@@ -340,6 +359,15 @@ def read_applications(call: Invocation, apps: list[str]) -> list[ApplicationObje
         return []
     wanted = set(apps)
     return [each for each in decode(found, list[ApplicationObject]) if each.name in wanted]
+
+
+def was_rejected(call: Invocation, number: int, app: str) -> bool:
+    """Whether a release that has just been ended was never served; False if that is unknown."""
+    try:
+        found = call.client.get(key_path("/v1/release/rollout", app), {"release": number}).json()
+    except RegistryError:  # the result and its exit status are known without it
+        return False
+    return decode(found, RolloutObject).rejected
 
 
 def current_text(apps: list[str], known: list[ApplicationObject]) -> str:

@@ -3,11 +3,10 @@
 What several applications have in common is printed once, so a change of a shared file stays short.
 """
 
-import json
 import sys
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from msgspec import UNSET
 
@@ -21,6 +20,7 @@ from registry.api_objects.release_plans import (
 )
 from registry.api_objects.rollouts import RolloutGapObject, RolloutObject
 from registry.cli.on_call import screen
+from registry.cli.release.values import value_text
 from registry.values.text.quote import first_few
 
 #: A list of remarks about applications ends after this many lines.
@@ -179,7 +179,8 @@ def _drift_text(drift: ReleaseDriftObject, words: str) -> str:
     else:
         subject = f"Override {drift.name}={value_text(drift.value)}"
     hidden = "" if drift.file_value is UNSET else f" {value_text(drift.file_value)}"
-    return f"{subject} of {drift.application} ({drift.profile}) {words}{hidden}."
+    where = "all profiles" if drift.all_profiles else drift.profile
+    return f"{subject} of {drift.application} ({where}) {words}{hidden}."
 
 
 def _print_changes(changes: list[ReleaseChangeObject]) -> None:
@@ -204,12 +205,12 @@ def _values(change: ReleaseChangeObject) -> str:
     return " -> ".join("(secret)" if each is UNSET else value_text(each) for each in sides)
 
 
-def value_text(value: Any) -> str:
-    return json.dumps(value, ensure_ascii=False)
-
-
 def names_text(names: list[str]) -> str:
     return first_few(names, _NAMES_MAX)
+
+
+def releases_text(numbers: list[int]) -> str:
+    return f"release{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
 
 
 def warn(text: str) -> None:

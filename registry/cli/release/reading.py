@@ -1,5 +1,6 @@
 """The commands about stored releases, and the status of applications."""
 
+from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
@@ -19,13 +20,13 @@ from registry.cli.command import FORMAT, CommandError, Invocation, command, fail
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_text
 from registry.cli.on_call.timeline import author_text
-from registry.cli.output import print_json
 from registry.cli.release.commits import print_heads
 from registry.cli.release.directory import write_directory
 from registry.cli.release.holds import hold_advice
 from registry.cli.release.outcomes import progress_text, summary_text
-from registry.cli.release.plans import names_text, print_difference, value_text, warn
+from registry.cli.release.plans import names_text, print_difference, warn
 from registry.cli.release.rollouts import put, read_application, release_number
+from registry.cli.release.values import exact_json, print_exact, value_text
 from registry.cli.responses import Decoded, decode
 from registry.client import ApiError, key_path
 from registry.values.findings import Finding
@@ -41,7 +42,7 @@ _WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="")
 def _read[T](call: Invocation, path: str, kind: type[T], **parameters: Any) -> Decoded[T]:
     with fails_as("Error reading releases"):
         response = call.client.get(path, {"app": call["app"] or None, **parameters})
-        return Decoded(response.json(), kind)
+        return Decoded(exact_json(response), kind)
 
 
 @command("release list [options]", _APP, FORMAT)
@@ -50,7 +51,7 @@ def list_(call: Invocation) -> None:
     call.validate_argument_count(0)
     answer = _read(call, "/v1/release/list", list[ReleaseObject])
     if call.wants_json:
-        print_json(answer.json)
+        print_exact(answer.json)
     elif releases := answer.value:
         heading = ("Release", "Time", "Result", "Author", "Message")
         screen.say_table([(screen.BOLD, heading), *(("", _row(each)) for each in releases)])
@@ -75,7 +76,7 @@ def show(call: Invocation) -> None:
     wanted = release_number(call.only_argument("NUMBER"))
     answer = _read(call, f"/v1/release/info/{wanted}", ReleaseContentObject)
     if call.wants_json:
-        print_json(answer.json)
+        print_exact(answer.json)
         return
     found = answer.value
     release = found.release
@@ -87,6 +88,8 @@ def show(call: Invocation) -> None:
         "Time": time,
         "Index": str(release.index),
         "Author": author,
+        "Approved by": _names(each.approved_by for each in release.applications),
+        "Rejected by": _names(each.rejected_by for each in release.applications),
         "Message": release.message,
         "Commit": release.commit,
         "Commit by": release.commit_author,
@@ -100,9 +103,13 @@ def show(call: Invocation) -> None:
             screen.say(line)
 
 
+def _names(names: Iterable[str]) -> str:
+    return ", ".join(dict.fromkeys(filter(None, names)))
+
+
 def _print_overrides(overrides: list[OverrideObject]) -> None:
     def row(each: OverrideObject) -> tuple[str, list[str]]:
-        where = each.profile or "default"
+        where = each.profile or "all profiles"
         value = "(secret)" if each.secret else screen.excerpt(value_text(each.value))
         time = screen.clock(datetime.fromisoformat(each.time))
         cells = [each.name, value, f"{each.application} ({where})", time]
@@ -121,7 +128,7 @@ def diff(call: Invocation) -> None:
     number = release_number(call.only_argument("NUMBER"))
     answer = _read(call, f"/v1/release/diff/{number}", ReleaseComparisonObject)
     if call.wants_json:
-        print_json(answer.json)
+        print_exact(answer.json)
         return
     found = answer.value
     if any(msgspec.structs.astuple(found)):
@@ -218,7 +225,7 @@ def _print_overview(call: Invocation) -> None:
     repositories = decode(repositories_json, list[RepositoryObject])
     apps = decode(apps_json, list[ApplicationObject])
     if call.wants_json:
-        print_json({"Repositories": repositories_json, "Applications": apps_json})
+        print_exact({"Repositories": repositories_json, "Applications": apps_json})
         return
     if not (repositories or apps):
         print("No applications. Release a directory with `registry release apply`.")
@@ -267,7 +274,7 @@ def _print_application(call: Invocation, app: str) -> None:
     overrides = Decoded(_overrides(call, app), list[OverrideObject])
     found = answer.value
     if call.wants_json:
-        print_json(answer.json | {"Overrides": overrides.json})
+        print_exact(answer.json | {"Overrides": overrides.json})
         return
     current = found.release
     rollout = found.rollout
@@ -296,7 +303,7 @@ def _print_application(call: Invocation, app: str) -> None:
 def _overrides(call: Invocation, app: str) -> object:
     """Return the application's overrides, or none if the token may read only some profiles."""
     try:
-        return call.client.get(key_path("/v1/release/overrides", app)).json()
+        return exact_json(call.client.get(key_path("/v1/release/overrides", app)))
     except ApiError as error:
         if error.status != 403:
             raise

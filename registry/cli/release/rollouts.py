@@ -2,7 +2,9 @@
 
 from typing import Any
 
+from registry.api_objects.reasons import other_rollout_text
 from registry.api_objects.releases import ApplicationObject
+from registry.api_objects.rollouts import RolloutObject
 from registry.cli.command import (
     FORMAT,
     CommandError,
@@ -16,12 +18,14 @@ from registry.cli.on_call import screen
 from registry.cli.output import print_json
 from registry.cli.release.commits import wait_for_commit
 from registry.cli.release.outcomes import Follower, statuses_of
-from registry.cli.release.plans import names_text
+from registry.cli.release.plans import names_text, releases_text
 from registry.cli.responses import decode
 from registry.client import ApiError, Response, key_path
 from registry.values.text.goflags import Flag
 
 REASON = Flag("m", "The reason, for the list of releases and the timeline.", default="")
+_SEE_STATUS = "`registry release status` lists the unfinished rollouts"
+
 _PAUSED = (
     "The rollout of {app} is paused: instances that have the release keep it, and no others get "
     "it. Continue with `registry release resume {app}`, or undo it with "
@@ -135,27 +139,52 @@ def approve(call: Invocation) -> None:
     follower.print_results(follower.wait(()).value.applications, is_success=False)
 
 
-@command("release promote [options] APP", REASON, flags_anywhere=True)
+def named_release(call: Invocation) -> int | None:
+    """Return the number of -release; 0 for `current`, and None without the flag."""
+    if "release" not in call.flags.given:
+        return None
+    return 0 if call["release"] == "current" else release_number(call["release"])
+
+
+@command(
+    "release promote [options] APP",
+    Flag(
+        "release",
+        "Fail unless this release is being rolled out. `current` accepts any.",
+        default="",
+        metavar="number",
+    ),
+    REASON,
+    flags_anywhere=True,
+)
 def promote(call: Invocation) -> None:
     """Ends a rollout by giving its release to all instances now, whatever their checks say.
 
-    $ registry release promote web -m "Looks good"
+    $ registry release promote web -release=42 -m "Looks good"
     """
-    _steer(call, "promote", "All instances of {app} now get the release, without further checks.")
+    app = application_argument(call, _SEE_STATUS)
+    named = named_release(call)
+    known = read_application(call, app)
+    if not (known and known.rollout):
+        raise CommandError(f"Error! no release of {screen.plain(app)} is being rolled out")
+    number = known.rollout.release
+    if named and named != number:
+        raise CommandError(f"Error! {screen.plain(other_rollout_text(app, named, number))}")
+    with fails_as("Error reading the rollout"):
+        found = call.client.get(key_path("/v1/release/rollout", app), {"release": number}).json()
+    if carried := decode(found, RolloutObject).carries:
+        screen.say(f"Release {number} includes {releases_text(carried)}.", screen.YELLOW)
+    result = f"All instances of {{app}} now get release {number}, without further checks."
+    steer(call, app, "promote", result, release=number)
 
 
 @command("release pause [options] APP", REASON, flags_anywhere=True)
 def pause(call: Invocation) -> None:
     """Gives the release of a rollout to no further instance. A failure still rolls it back."""
-    _steer(call, "pause", _PAUSED)
+    steer(call, application_argument(call, _SEE_STATUS), "pause", _PAUSED)
 
 
-def _steer(call: Invocation, action: str, result: str) -> None:
-    app = application_argument(call, "`registry release status` lists the unfinished rollouts")
-    steer(call, app, action, result)
-
-
-def steer(call: Invocation, app: str, action: str, result: str) -> None:
+def steer(call: Invocation, app: str, action: str, result: str, **parameters: int) -> None:
     path = key_path(f"/v1/release/{action}", app)
-    put(call, f"{action} the rollout", path, {"reason": call["m"] or None})
+    put(call, f"{action} the rollout", path, {"reason": call["m"] or None, **parameters})
     screen.say(result.format(app=app))

@@ -151,7 +151,8 @@ def meaning_of(entry: Entry) -> Meaning:
     why = Reason(cast("Cause", cause), entry.reason)
     if not has_cause:
         why = level_3.reason_of_entry(state, entry.reason, app, entry.sequence, bool(entry.author))
-    return Meaning(why.shown_state(state).value, why.text(app), app, why.holds_files(state))
+    action = "rejected" if why.cause == "rejected" else why.shown_state(state).value
+    return Meaning(action, why.text(app), app, why.holds_files(state))
 
 
 def _entry_object(entry: Entry) -> TimelineEntryObject:

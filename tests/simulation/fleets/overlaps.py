@@ -81,6 +81,7 @@ class _Week:
             await asyncio.sleep(2 * _CHECK_S)
             await self._verify_secrets()
             self._verify_result()
+            await self._verify_values()
             await self._verify_files_stay_back()
             self._changes.clear()
             self._lost.clear()
@@ -166,15 +167,44 @@ class _Week:
             self._fatal.add(tag)
         if await self._unfinished():
             self._cluster.note(f"overlapping changes: {kind}", (tag, manner))
-        reply = await self._put("release/apply", **self._body(kind, tag), Now=manner == "now")
+        body = self._body(kind, tag) | {"Now": manner == "now"}
+        reply = await (
+            self._roll_back(body) if kind == "rollback" else self._put("release/apply", **body)
+        )
         if reply.status == 200:
             answer = reply.json()
             if kind in self._files and not answer["Stopped"]:
                 self._accepted = self._files["file"]
             shares_fate = any("the secret joins" in each for each in answer["Warnings"])
             self._changes.append(_Change(kind, tag, answer["Number"], shares_fate))
-        elif not (kind == "rollback" and reply.status in (400, 404)):  # nothing to go back to
+        elif not (kind == "rollback" and reply.status in (400, 404, 409)):  # see `_roll_back`
             self._fail("change refused", str(reply))
+
+    async def _roll_back(self, body: dict[str, Any]) -> Any:
+        """Plan a rollback and apply that plan. No release may end that the plan has not listed.
+
+        It is refused if there is nothing to go back to, or if a rollout has ended since the plan.
+        """
+        reply = await self._put("release/plan", **body)
+        if reply.status != 200:
+            return reply
+        plan = reply.json()
+        before = await self._undone()
+        reply = await self._put("release/apply", **body, Base=plan["Base"])
+        if unlisted := await self._undone() - before - {plan["Undoes"], *plan["AlsoEnds"]}:
+            self._fail("unlisted release ended", f"{unlisted} after {plan}")
+        self._cluster.note("rollbacks compared with their plans")
+        return reply
+
+    async def _undone(self) -> set[int]:
+        """The releases of this day that a person has ended. A rollback leaves secrets alone."""
+        own = {each.number for each in self._changes if each.kind not in (*_SECRETS, "rollback")}
+        return {
+            each["Number"]
+            for each in (await self._cluster.read(f"/v1/release/list?app={_APP}")).json()
+            for it in each["Applications"]
+            if each["Number"] in own and it["Withdrawn"] and it["State"] != "failed"
+        }
 
     async def _revert(self) -> None:
         """Take what went back out of the team's files."""
@@ -342,6 +372,21 @@ class _Week:
             if not any([await self._has_failed(each) for each in at_risk]):
                 self._fail("secret lost", f"tag {change.tag}")
             self._cluster.note("secrets taken back")
+
+    async def _verify_values(self) -> None:
+        """If the last `set` of a name is served, each profile reads its value."""
+        last = {each.kind: each for each in self._changes}
+        for change in (last[kind] for kind in ("override", *_SECRETS) if kind in last):
+            release = (await self._cluster.read(f"/v1/release/state/{change.number}")).json()
+            (own,) = release["Applications"]
+            is_undone = own["Withdrawn"] or (change.kind == "override" and "rollback" in last)
+            if is_undone or own["State"] not in ("applied", "promoted", "untried"):
+                continue
+            for profile in "prod", "staging":
+                path = f"/v1/appconfig/{_APP}?profile={profile}&consistent"
+                if int((await self._cluster.read(path)).json().get(change.kind, 0)) != change.tag:
+                    self._fail("value not read", f"{change} for {profile}")
+            self._cluster.note("served values read")
 
     async def _verify_files_stay_back(self) -> None:
         """Neither an empty nor an unrelated commit brings back files that were taken back."""

@@ -17,8 +17,8 @@ def setting(name: str, value: str, app: str = "web", **fields: Any) -> dict[str,
     return {"Set": [{"Application": app, "Name": name, "Value": value, **fields}]}
 
 
-def rollback(app: str = "web", to: int = 0) -> dict[str, Any]:
-    return {"Rollback": {"Application": app, "To": to}}
+def rollback(app: str = "web", to: int = 0, **fields: int) -> dict[str, Any]:
+    return {"Rollback": {"Application": app, "To": to, **fields}}
 
 
 def resume(app: str = "web", *, force: bool = False) -> dict[str, Any]:

@@ -57,8 +57,8 @@ def test_files_are_sent_once_and_exported_byte_for_byte(
         "bytes/logback.xml": "<configuration/>",
     }
     sent = []
-    send = making._send
-    monkeypatch.setattr(making, "_send", lambda *it: sent.extend(it[2]["Binary"]) or send(*it))
+    send = making.send
+    monkeypatch.setattr(making, "send", lambda *it: sent.extend(it[2]["Binary"]) or send(*it))
     registry("release", "apply", str(directory(files)), "-m=first")
     sent.clear()
     directory(added := {"bytes/dev.env": "http_proxy=x"})
@@ -408,9 +408,12 @@ def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     assert re.search(r"pool +7 +shop \(prod\)", registry("release", "status", "shop").out)
     assert "~ pool: 7 -> 5" in registry("release", "unset", "shop", "-profile=prod", "pool").out
     unchanged = registry("release", "set", "shop", "pool=5")
-    assert (unchanged.status, "pool=5 of shop (default) will be set." in unchanged.out) == (0, True)
+    assert (unchanged.status, "pool=5 of shop (all profiles) will be set." in unchanged.out) == (
+        0,
+        True,
+    )
     masked = registry("release", "diff", str(first + 5))
-    assert masked.out == "Override pool=5 of shop (default) is set.\n"
+    assert masked.out == "Override pool=5 of shop (all profiles) is set.\n"
     assert registry("release", "remove", Path.cwd().name).status == 0
     assert registry("release", "purge", str(first), str(first + 1)).status == 0
     assert registry("release", "list", "-app=shop").out.count(", purged") == 2

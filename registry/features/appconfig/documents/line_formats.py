@@ -3,7 +3,7 @@
 import configparser
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, override
 
 from registry.errors import InvalidInput
@@ -115,11 +115,14 @@ _RUNS_CODE: Final = re.compile(
 )
 
 
-def read_env(text: str) -> dict[str, str]:
-    """Parse an env file as python-dotenv and Compose do. A name without a value is ignored."""
+def read_env(text: str, given: Mapping[str, str] | None = None) -> dict[str, str]:
+    """Parse an env file as python-dotenv and Compose do. A name without a value is ignored.
+
+    A reference to a name in `given` gets that value, in place of the file's.
+    """
     text = _NEWLINE.sub("\n", text) + "\n"
     at = 0
-    found = {}
+    found: dict[str, str] = {}
     while at < len(text):
         if (match := _ENV_LINE.match(text, at)) is None:
             number = text.count("\n", 0, at) + 1
@@ -130,14 +133,14 @@ def read_env(text: str) -> dict[str, str]:
             value = re.sub(
                 r"""\\([\\'"abfnrtv])""", lambda it: _ENV_CONTROLS.get(it[1], it[1]), value
             )
-            found[match["name"]] = _expanded(value, found)
+            found[match["name"]] = _expanded(value, found, given or {})
         elif (value := match["bare"]) is not None:
-            found[match["name"]] = _expanded(re.split(r"\s#", value)[0].strip(), found)
+            found[match["name"]] = _expanded(re.split(r"\s#", value)[0].strip(), found, given or {})
         at = match.end()
     return found
 
 
-def _expanded(text: str, earlier: dict[str, str]) -> str:
+def _expanded(text: str, earlier: Mapping[str, str], given: Mapping[str, str]) -> str:
     """Fill in `${NAME}` and `${NAME:-default}`.
 
     An unknown name without a default stays as it is written. Dotenv would look into the program's
@@ -145,9 +148,10 @@ def _expanded(text: str, earlier: dict[str, str]) -> str:
     """
 
     def replacement(match: re.Match[str]) -> str:
-        if match[2] is None:
-            return earlier.get(match[1], match[0])
-        return earlier.get(match[1]) or match[2]
+        name, default = match.groups()
+        if default is None and name not in earlier:
+            return match[0]
+        return given.get(name, earlier.get(name)) or default or ""
 
     if sum(len(replacement(each)) for each in _EXPANSION.finditer(text)) > BYTES_MAX:
         raise InvalidInput(f"a value expands to more than {BYTES_MAX >> 20} MiB")

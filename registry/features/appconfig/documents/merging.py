@@ -7,20 +7,14 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.json_format import guessed
 from registry.features.appconfig.documents.layering import Layers, Node
 from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
-from registry.features.appconfig.documents.parsing import reading
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.documents.values import (
-    Scalar,
-    Untyped,
-    bare,
     json_of,
     pack,
     secrets_in,
 )
-from registry.features.appconfig.documents.yaml_format import read_yaml, scalar_of
 
 
 class Setting(NamedTuple):
@@ -117,40 +111,3 @@ def _items(layers: Layers, name: str) -> list[bytes]:
         if isinstance(value := layers.find(name), list):
             return list(map(json_of, value))
     return []
-
-
-def typed_value(text: str, name: str, configuration: Configuration) -> str:
-    """Convert the text of `name=text` to JSON, keeping the setting's present type if possible.
-
-    Raises `InvalidInput` rather than turn a boolean, a number or a list into text by mistake.
-    """
-    readings = _readings(text)
-    present = _kind(configuration.layers.find(name))
-    if present in readings:
-        return readings[present]
-    if present != "null" and next(iter(readings)) == "text":
-        advice = "to change the type, write the value as JSON and pass -json"
-        raise InvalidInput(f"{name} is a {present}, and the new value is not: {advice}")
-    return next(iter(readings.values()))
-
-
-def _readings(text: str) -> dict[str, str]:
-    """Return the JSON values that a text may mean, by type, the most likely first."""
-    values: list[Any] = [text]
-    with suppress(InvalidInput), reading():
-        if text.startswith(("[", "{")):
-            # Prefer a list or mapping only if it is valid JSON: `[::1]` and `{id}` are likely text.
-            value = guessed(Untyped(text))
-            values = [text, *read_yaml(text)[:1]] if isinstance(value, str) else [value, text]
-        elif text:
-            values = [scalar_of(text), text]
-            if isinstance(switch := scalar_of(text, "yaml-1.1"), bool):
-                values.append(switch)
-    return {_kind(each): json_of(each).decode() for each in values}
-
-
-def _kind(value: Any) -> str:
-    if isinstance(value := bare(value), Scalar):
-        return {"int": "number", "float": "number", "bool": "boolean"}.get(value.kind, "text")
-    kinds = {bool: "boolean", int: "number", list: "list", dict: "mapping"}
-    return "text" if isinstance(value, str) else kinds.get(type(value), "null")

@@ -1,7 +1,7 @@
 """Reads a file into documents, the parsed form that a release stores."""
 
 import codecs
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -95,6 +95,13 @@ def parse(data: bytes, format: FileFormat, dialect: Dialect = "") -> list[Docume
         advice = ": write `name: value`, with a space after the colon" if is_typo else ""
         raise InvalidInput(f"it is not a mapping of names to values{advice}. {SERVE_WHOLE}")
     return [Document(format, dialect, each) for each in [*filter(None, map(bare, trees))] or [{}]]
+
+
+def built_from(data: bytes, values: Mapping[str, str]) -> list[str]:
+    """Return the names of an env file that would have another value if it had these `values`."""
+    text = _decoded(data, "properties")  # the manifest may allow ISO-8859-1
+    old, new = read_env(text), read_env(text, values)
+    return [name for name in old if old[name] != new[name]]
 
 
 @contextmanager

@@ -73,6 +73,14 @@ MOVED: Final = Refused(
 )
 
 
+class Rejection(msgspec.Struct, frozen=True):
+    """The releases that wait for approval, and that a rollback ends. It leaves the others."""
+
+    app: str
+    numbers: tuple[int, ...]
+    name: str  # of the person who rejects them
+
+
 class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A proposal that the leader has checked and turned into changes of the state."""
 
@@ -120,6 +128,8 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     holds: Annotated[dict[str, str], Since(3)] = msgspec.field(default={}, name="pauses")
     #: Application -> its new `Current.guarded_by`.
     guards: Annotated[dict[str, str], Since(4)] = {}
+    #: Without it, a rollback ends all releases that wait for approval.
+    rejection: Annotated[Rejection | None, Since(7)] = None
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -233,8 +243,13 @@ def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
     if prepared.is_by_hand:
         state = State.REPLACED
         reason = Reason(detail=f"it gave way to {BY_HAND}")
+    if rejection := prepared.rejection:
+        found = [get_rollout(tx, rejection.app, number) for number in rejection.numbers]
+        for each in filter(None, found):
+            queueing.reject(tx, each, rejection.name, message)
+    ends_waiting = is_rollback and not rejection
     for app, edit in prepared.overruled.items():
-        queueing.overrule(tx, app, edit, is_rollback=is_rollback)
+        queueing.overrule(tx, app, edit, is_rollback=is_rollback, ends_waiting=ends_waiting)
     for app in prepared.set_aside:
         queueing.set_aside(tx, app)
     for app in prepared.ended:
@@ -283,6 +298,7 @@ def _leave_queue(tx: Transaction, rollout: Rollout) -> Rollout:
     app = rollout.app
     queued = get_rollout(tx, app, rollout.number)
     assert queued is not None, "a release is refused if the queue has changed since it was prepared"
+    rollout = replace(rollout, approved_by=queued.approved_by)
     current = current_of(tx, app)
     is_overtaken = rollout.number < max(
         current.number, current.rollout, activity_of(tx, app).number

@@ -14,9 +14,10 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.errors import InvalidInput
+from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.files.content import DEFAULT, FileLevels
 from registry.features.appconfig.files.policy import EACH_PROFILE
-from registry.features.appconfig.releases.proposals import Assignment, Change
+from registry.features.appconfig.releases.proposals import Change
 from registry.features.appconfig.store.revisions import Override, Profiles, Revision, label_of
 from registry.values.fields.levels import Since
 
@@ -73,7 +74,7 @@ def size_bytes_of(change: Change) -> int:
     return _ROW_BYTES + len(msgspec.msgpack.encode(change))
 
 
-class _Result(NamedTuple):
+class Result(NamedTuple):
     """The configuration that is served for one set of profiles."""
 
     configuration: Configuration
@@ -96,27 +97,30 @@ class _Result(NamedTuple):
         return values | {f"\0{name}": digest for name, digest in self.files.items()}
 
 
-class _Merger:
+class Merger:
+    """Merges revisions from the objects of a case."""
+
     def __init__(self, case: Case) -> None:
         self._secrets = case.secrets
         self.read = cache(lambda digest: zlib.decompress(case.objects[digest]))
         self.files_alone = cache(lambda it, profiles: self.result(Revision(it.content), profiles))
 
-    def result(self, revision: Revision, profiles: Profiles) -> _Result:
+    def sources(self, revision: Revision, profiles: Profiles) -> list[Source]:
+        """Return what is merged for these profiles, with the values of new secrets."""
+        found = revision.sources(profiles, self.read)
+        return [replace(each, value=self._secrets.get(each.secret, each.value)) for each in found]
+
+    def result(self, revision: Revision, profiles: Profiles) -> Result:
         from registry.features.appconfig.documents.merging import merge
 
         is_served = bool(revision.content.files)
         files = {name: it.digest for name, it in revision.content.whole_files(profiles).items()}
-        sources = [
-            replace(each, value=self._secrets.get(each.secret, each.value))
-            for each in revision.sources(profiles, self.read)
-        ]
         try:
-            return _Result(merge(sources), files, "", is_served)
+            return Result(merge(self.sources(revision, profiles)), files, "", is_served)
         except InvalidInput as error:
-            return _Result(merge([]), files, str(error), is_served)
+            return Result(merge([]), files, str(error), is_served)
 
-    def problems(self, revision: Revision, result: _Result) -> list[str]:
+    def problems(self, revision: Revision, result: Result) -> list[str]:
         """Return the merge error of a configuration, or else its schema errors."""
         from registry.features.appconfig.documents.schemas import violations
 
@@ -142,7 +146,7 @@ class _Merger:
         return None
 
 
-def _configurations(revision: Revision) -> list[Profiles]:
+def configurations(revision: Revision) -> list[Profiles]:
     """Return the profile sets to check: each profile alone, and the empty set.
 
     The empty set is left out if there are profiles but no default layer.
@@ -168,12 +172,20 @@ def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
     return [(name,) if name else () for name in names]
 
 
+def readers_with(
+    revision: Revision, override: Override, reported: list[Profiles]
+) -> list[Profiles]:
+    """Return the sets of profiles that an override applies to, with the reported sets."""
+    own = (each for each in reported if override.profile in revision.content.positions(each))
+    return list(dict.fromkeys((*_readers_of(revision, override), *own)))
+
+
 def compare(case: Case, room_bytes: int) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
-    merger = _Merger(case)
+    merger = Merger(case)
     found = Comparison(room_bytes)
-    validated = _configurations(case.new)
-    listed = dict.fromkeys((*validated, *_configurations(case.old), *_combinations(case)))
+    validated = configurations(case.new)
+    listed = dict.fromkeys((*validated, *configurations(case.old), *_combinations(case)))
     for profiles in listed | dict.fromkeys([(), *case.reported]):
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
@@ -216,10 +228,10 @@ def _shown(setting: Setting | None) -> bytes | None:
 
 def _add_problems(
     found: Comparison,
-    merger: _Merger,
+    merger: Merger,
     case: Case,
     profiles: Profiles,
-    results: tuple[_Result, _Result],
+    results: tuple[Result, Result],
 ) -> None:
     """Add to `found` the merge and schema errors that the old revision did not have.
 
@@ -243,7 +255,7 @@ def _override_warnings(profiles: Profiles, old: Configuration, new: Configuratio
         yield f"{where}, the override of {name} now applies to another item of its list"
 
 
-def _hidden_changes(merger: _Merger, case: Case) -> Iterator[tuple[str, bytes | None]]:
+def _hidden_changes(merger: Merger, case: Case) -> Iterator[tuple[str, bytes | None]]:
     for each in (it for it in case.new.overrides if not it.secret):
         for profiles in _readers_of(case.new, each):
             old, new = (merger.file_value(it, profiles, each.name) for it in (case.old, case.new))
@@ -254,7 +266,7 @@ def _hidden_changes(merger: _Merger, case: Case) -> Iterator[tuple[str, bytes | 
 
 def file_values(case: Case) -> list[bytes | None]:
     """For each override of the new revision, return the value in the files that it replaces."""
-    merger = _Merger(case)
+    merger = Merger(case)
 
     def value(override: Override) -> bytes | None:
         readers = _readers_of(case.new, override)
@@ -267,7 +279,7 @@ def file_values(case: Case) -> list[bytes | None]:
 def needs_approval(case: Case) -> bool:
     """Whether the release changes the approval policy, or a configuration that it protects."""
     policy = case.new.content.approval
-    merger = _Merger(case)
+    merger = Merger(case)
     if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
         return True
     listed = (tuple(name for name in each.split(",") if name != DEFAULT) for each in policy)
@@ -288,7 +300,7 @@ def differs(case: Case) -> bool:
 
     Without reports, any profile counts.
     """
-    merger = _Merger(case)
+    merger = Merger(case)
 
     def seen(revision: Revision, profiles: Profiles) -> object:
         active = revision.content.positions(profiles)
@@ -304,7 +316,7 @@ def rolled_back(earlier: Case | None, later: Case) -> list[str]:
 
     Both cases begin at the served files. Without the earlier files, every difference counts.
     """
-    first, second = _Merger(earlier or later), _Merger(later)
+    first, second = Merger(earlier or later), Merger(later)
     kept = set[str]()
     for profiles in later.reported or {*_used_profiles(later), *_used_profiles(earlier or later)}:
         served, new = (_joined(second.result(it, profiles)) for it in (later.old, later.new))
@@ -313,7 +325,7 @@ def rolled_back(earlier: Case | None, later: Case) -> list[str]:
     return sorted({each.lstrip("\0") for each in kept})
 
 
-def _joined(result: _Result) -> dict[str, dict[str, object]]:
+def _joined(result: Result) -> dict[str, dict[str, object]]:
     """Group the values by setting, so that `a[0]` and `a[1]` of a properties file are one list."""
     found: dict[str, dict[str, object]] = {}
     for name, value in result.values().items():
@@ -323,13 +335,13 @@ def _joined(result: _Result) -> dict[str, dict[str, object]]:
 
 
 def _used_profiles(case: Case) -> Iterable[Profiles]:
-    possible = {(), *_configurations(case.old), *_configurations(case.new), *_combinations(case)}
+    possible = {(), *configurations(case.old), *configurations(case.new), *_combinations(case)}
     return case.reported or possible
 
 
 def without_contained(case: Case) -> Revision:
     """The new revision without the overrides that no longer change any value."""
-    merger = _Merger(case)
+    merger = Merger(case)
     kept = case.new
     # Try the overrides for all profiles first. While one of them remains, an override for a single
     # profile may be needed even though it equals the value in the files.
@@ -338,39 +350,7 @@ def without_contained(case: Case) -> Revision:
         fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))
         if all(
             merger.result(kept, each).values() == merger.result(fewer, each).values()
-            for each in _readers_of(kept, override)
+            for each in readers_with(kept, override, case.reported)
         ):
             kept = fewer
     return kept
-
-
-def typed(case: Case, assignments: list[Assignment]) -> list[str]:
-    """Convert each assignment's text to JSON, by default keeping the setting's present type."""
-    from registry.features.appconfig.documents.merging import typed_value
-
-    merger = _Merger(case)
-    merged = cache(lambda profiles: merger.result(case.new, profiles).configuration)
-
-    def json_of(each: Assignment) -> str:
-        text = each.value or ""
-        if each.type == "json":
-            return _valid_json(each.name, text)
-        if each.type == "text" or each.is_secret or each.value is None:
-            return msgspec.json.encode(text).decode()
-        # Find a profile in which the setting exists, to learn its type. An override for all
-        # profiles may name a setting that only one profile has.
-        own = (each.profile,) if each.profile else ()
-        known = (
-            it for it in (own, *_configurations(case.new)) if each.name in merged(it).settings()
-        )
-        return typed_value(text, each.name, merged(next(known, own)))
-
-    return list(map(json_of, assignments))
-
-
-def _valid_json(name: str, text: str) -> str:
-    try:
-        msgspec.json.decode(text)
-    except msgspec.DecodeError:
-        raise InvalidInput(f"the value of {name} is not JSON: text needs double quotes") from None
-    return text.strip()

@@ -104,6 +104,7 @@ def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
     (draft.edit,) = queued.edits
     draft.new = draft.edit.repeat(get_revision(reader, queued.revision), draft.base)
     draft.rollback_of = queued.rollback_of
+    draft.ends_waiting = bool(queued.rollback_of) and not attempt.has_level_7
     draft.needs_approval = not queued.is_approved
     if draft.edit.has_files:
         draft.files_number = queued.files_number

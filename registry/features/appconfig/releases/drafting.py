@@ -1,7 +1,6 @@
 """Works out what a release request would change (a `Draft`), and checks its permissions."""
 
-import uuid
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import PurePosixPath
@@ -10,7 +9,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.api_objects.rollouts import State
 from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, PermissionDenied
 from registry.features.appconfig.files.content import (
@@ -21,49 +19,44 @@ from registry.features.appconfig.files.content import (
 )
 from registry.features.appconfig.files.tree import ANY, Released, Tree
 from registry.features.appconfig.releases import comparing, uploads
+from registry.features.appconfig.releases.applying import Rejection
 from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
-from registry.features.appconfig.releases.history import rollback_target, served_before
-from registry.features.appconfig.releases.proposals import Assignment, Plan, Proposal
-from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.rollouts.fleet import profiles_in_use
 from registry.features.appconfig.rollouts.setbacks import last_setback, trials_in
 from registry.features.appconfig.store.ambiguity import may_read_revisions
 from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.current import (
-    Current,
     current_of,
     known_applications,
     member_services,
 )
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import (
-    SECRET,
     Stored,
     get_revision,
     get_tree,
     packed_object,
 )
-from registry.features.appconfig.store.releases import get_release
 from registry.features.appconfig.store.repositories import get_repository, head_of, owned_claims
-from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
+from registry.features.appconfig.store.revisions import EMPTY, Revision
 from registry.features.appconfig.store.rights import (
     claim_prefix,
     may_list,
     may_read_claims,
     may_read_folder,
-    secret_key,
+    signature_of,
     validate_reader,
     validate_rollback,
 )
 from registry.runtime.background import in_background
 from registry.runtime.sandbox import in_sandbox
 from registry.state.acl.declarations import validate_stored
+from registry.state.level import state_level
 from registry.storage.store import Reader, Snapshot
 from registry.storage.throttled import ThrottledReader
 
-#: The limit for the JSON of an override or a secret.
-VALUE_BYTES_MAX: Final = 32 << 10
 REPOSITORY_CHARACTERS_MAX: Final = 256
 #: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
@@ -88,6 +81,11 @@ class Attempt:
     caller: str = ""  # the name that a hold shows, if the token has one
     message: str = ""  # the reason that the caller has given
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
+
+    @property
+    def has_level_7(self) -> bool:
+        """False while an upgrade from 0.14 is open. Rules that need new fields wait until then."""
+        return state_level(self.snapshot) >= 7
 
     async def read[T](self, read: Callable[..., T], *args: Any) -> T:
         """Call `read(*args, reader)` in the background."""
@@ -138,6 +136,14 @@ class Attempt:
         if not (self.is_dry_run and may_read_folder(self.permissions, app)):
             validate_rollback(self.permissions, app)
         self.plan.claims = [app]
+
+    def rejection(self) -> Rejection | None:
+        """Return what a rollback does to the releases that wait for approval."""
+        draft = self.draft.apps.get(self.proposal.rollback)
+        if draft is None or draft.ends_waiting:
+            return None
+        name = signature_of(self.snapshot, self.permissions.accessor)
+        return Rejection(draft.app, tuple(each.number for each in draft.rejected), name)
 
     def load(self, app: str, reader: Reader) -> AppDraft:
         is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
@@ -375,152 +381,3 @@ def validate_repository(name: str) -> None:
     if not (0 < len(name) <= REPOSITORY_CHARACTERS_MAX and is_printable(name)):
         limit = REPOSITORY_CHARACTERS_MAX
         raise InvalidInput(f"the name of a repository has 1 to {limit} printable characters")
-
-
-# Rollbacks
-
-
-async def draft_rollback(attempt: Attempt) -> None:
-    """Draft a rollback.
-
-    It keeps the current approval policy, and also the current secrets, since the old secrets may
-    have been revoked.
-    """
-    app = attempt.proposal.rollback
-    number = attempt.proposal.rollback_to
-    attempt.validate_rollback_right(app)
-    draft = await attempt.read(attempt.load, app)
-    current = draft.current
-    old = draft.old
-    draft.ends_pending = draft.pending is not None
-    unfinished = draft.unfinished_edits
-    undone = {target for each in unfinished for target in each.plain}
-    draft.edit = Edit(has_files=True, plain=tuple(sorted(undone)))
-    ends_change = (
-        (draft.pending is not None and not draft.running_edits)
-        or any(each.state is State.WAITING for each in draft.queue)
-        or not all(each.has_only_secrets for each in unfinished)
-    )
-    if number == current.number > 0 or (ends_change and not number):
-        return
-    before = await attempt.read(served_before, current, None)
-    while before and not await attempt.differs(draft, old, before.revision):
-        before = await attempt.read(served_before, current, before)
-    target = await attempt.read(lambda reader: rollback_target(reader, current, number, before))
-    if not current.is_known:
-        await attempt.read(_validate_own_file, current, target.number)
-    plain = {each.target: each for each in target.revision.overrides if not each.secret}
-    secrets = {each.target: each for each in old.overrides if each.secret}
-    content = replace(target.revision.content, approval=old.content.approval)
-    draft.new = Revision(content, tuple((plain | secrets).values()))
-    undone.update(Edit.between(old, draft.new).plain)
-    undone.difference_update(target for each in unfinished for target in each.secrets)
-    draft.edit = Edit(has_files=True, plain=tuple(sorted(undone)))
-    draft.needs_approval = before is None or before.number != target.number
-    draft.rollback_of = target.rollback_of or target.number
-    draft.files_number = target.files_number
-
-
-def _validate_own_file(current: Current, number: int, reader: Reader) -> None:
-    """Raise `NotFound` if no file is named after the application, which suggests a typo.
-
-    A Spring repository serves its shared files under any name.
-    """
-    release = get_release(reader, number)
-    trees = head_of(reader, current.repository), get_tree(reader, release.tree if release else "")
-    if not any(current.app in named_in(each) for each in trees):
-        raise NotFound(
-            f"{current.app} is not a known application, and has no file of its own: see `registry "
-            "release status`. To roll back a whole repository, revert the commit and apply it"
-        )
-
-
-# Overrides
-
-Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
-
-
-async def draft_assignments(attempt: Attempt, stamp: Override, encrypt: Encrypt) -> None:
-    """Draft changes of overrides.
-
-    New overrides take their time, author and message from `stamp`.
-    """
-    assignments = attempt.proposal.assignments
-    for each in assignments:
-        _validate_assignment(each)
-    by_application = grouped(assignments, lambda each: each.application)
-    attempt.plan.claims = sorted(by_application)
-    attempt.validate_right(by_application)
-    for app, own in sorted(by_application.items()):
-        draft = await attempt.read(attempt.load, app)
-        base = draft.base
-        # Only a secret may be set before the first release of files, whose schema may require that
-        # secret.
-        if not base.content.files and any(it.value is not None and not it.is_secret for it in own):
-            raise NotFound(f"there is no configuration for {app}: release its files first")
-        case = await attempt.read(attempt.draft.case, app, base, base)
-        values = await in_sandbox(attempt.tenant, comparing.typed, case, own)
-        overrides = {each.target: each for each in base.overrides}
-        make = partial(_override, attempt.draft, stamp, encrypt)
-        draft.edit = _edit_of(draft, own)
-        unfinished = {target for each in draft.unfinished_edits for target in each.targets}
-        for each, value in zip(own, values, strict=True):
-            target = each.profile, each.name
-            cancels = each.value is None and target in unfinished
-            if cancels or _is_news(overrides.get(target), each, value):
-                overrides.pop(target, None)
-                if each.value is not None:
-                    overrides[target] = await make(each, value)
-        draft.new = replace(base, overrides=tuple(overrides.values()))
-        # Remove an empty application that has no repository, because no prune would remove it.
-        draft.is_removal = draft.new == EMPTY and not draft.current.repository
-        for name in sorted({each.profile for each in own} - {"", *base.profiles}):
-            attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
-
-
-def _edit_of(draft: AppDraft, assignments: list[Assignment]) -> Edit:
-    """Return what the assignments set. Dropping a secret counts as setting a secret."""
-    secrets = {each.target for each in draft.base.overrides if each.secret}
-    secrets.update(target for each in draft.unfinished_edits for target in each.secrets)
-    last = {(each.profile, each.name): each for each in assignments}
-    secrets.update(target for target, each in last.items() if each.is_secret)
-    return Edit(
-        plain=tuple(sorted(last.keys() - secrets)), secrets=tuple(sorted(last.keys() & secrets))
-    )
-
-
-def _validate_assignment(each: Assignment) -> None:
-    validate_name(each.application)
-    if each.profile:
-        validate_name(each.profile)
-    if not (each.name and is_printable(each.name)):
-        raise InvalidInput("an override needs a name, without control characters")
-    if each.is_secret and not each.value:
-        raise InvalidInput(f"the secret {each.name} is empty")
-
-
-def _is_news(old: Override | None, wanted: Assignment, value: str) -> bool:
-    """Whether the assignment changes the override. Raises `NotFound` and `InvalidInput`."""
-    where = f"{wanted.name} in {wanted.application} ({label_of(wanted.profile)})"
-    if wanted.value is None:
-        if old is None:
-            raise NotFound(f"there is no override of {where}: see `registry release status`")
-        return True
-    if len(value.encode()) > VALUE_BYTES_MAX:
-        raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
-    if old and old.secret and not wanted.is_secret:
-        raise InvalidInput(f"{where} is a secret: use -secret")
-    return wanted.is_secret or old is None or old.value != value
-
-
-async def _override(
-    draft: Draft, stamp: Override, encrypt: Encrypt, wanted: Assignment, value: str
-) -> Override:
-    override = replace(stamp, name=wanted.name, profile=wanted.profile)
-    if not wanted.is_secret:
-        return replace(override, value=value)
-    secret_id = SECRET + uuid.uuid4().hex
-    key = secret_key(wanted.application, wanted.profile, wanted.name)
-    draft.objects[secret_id] = Stored(await encrypt(key, value.encode()), key)
-    draft.secrets[secret_id] = value
-    return replace(override, secret=secret_id)

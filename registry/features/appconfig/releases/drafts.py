@@ -72,6 +72,9 @@ class AppDraft(msgspec.Struct):
     needs_approval: bool = True  # False skips the approval policy
     edit: Edit = Edit()  # the parts of `new` that the proposal sets
     queue: list[Rollout] = msgspec.field(default_factory=list)  # the other queued releases
+    ends_waiting: bool = False  # whether a rollback ends all releases that wait for approval
+    #: If not, the waiting releases that it ends.
+    rejected: list[Rollout] = msgspec.field(default_factory=list)
 
     # The outcome, which `judging.Judge` fills in
     rollout: Rollout | None = None  # the new rollout
@@ -101,6 +104,11 @@ class AppDraft(msgspec.Struct):
         draft = cls(current, old, pending, pending_revision, base, files_number, row)
         draft.queue = queued_rollouts(reader, app)
         return draft
+
+    @property
+    def waiting(self) -> list[Rollout]:
+        """The releases that wait for approval."""
+        return [it for it in (self.pending, *self.queue) if it and it.state is State.WAITING]
 
     @property
     def running_edits(self) -> tuple[Edit, ...]:
@@ -167,6 +175,7 @@ class Draft:
         return self.makes_release or any(
             each.ends_pending
             or each.overrules_queue
+            or each.rejected
             or each.remainder
             or each.hold_cause is not None
             or each.guarded_by is not None
@@ -272,7 +281,9 @@ def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterat
     """Report what the release does to each override, and to each secret that changes."""
 
     def row(each: Override, action: DriftAction) -> Drift:
-        return Drift(app, label_of(each.profile), each.name, each.value, action)
+        return Drift(
+            app, label_of(each.profile), each.name, each.value, action, None, not each.profile
+        )
 
     before = {each.target: each for each in old.overrides}
     for each in new.overrides:

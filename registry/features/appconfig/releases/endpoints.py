@@ -24,7 +24,7 @@ from registry.api_objects.releases import (
     RepositoryObject,
 )
 from registry.api_objects.rollouts import State
-from registry.errors import OverLimit
+from registry.errors import OverLimit, ServerTooOld
 from registry.features.appconfig.releases import differences
 from registry.features.appconfig.releases.applications import (
     GetOverrides,
@@ -146,9 +146,20 @@ async def _command(request: ApiRequest) -> ApplyRelease:
     )
 
 
+async def _write(request: ApiRequest, command: ApplyRelease) -> Outcome:
+    try:
+        return await write(request, command)
+    except ServerTooOld:  # nothing was executed
+        if not (command.proposal and command.proposal.keeps_own):
+            raise
+        # The rule that `KeepOwn` lifts begins only with the finish of the upgrade.
+        proposal = replace(command.proposal, keeps_own=False)
+        return await write(request, replace(command, proposal=proposal))
+
+
 async def _planned(request: ApiRequest, command: ApplyRelease) -> Plan:
     origin = replace(origin_of(request, command.message), is_dry_run=True)
-    outcome: Outcome = await write(request, replace(command, origin=origin))
+    outcome = await _write(request, replace(command, origin=origin))
     assert outcome.plan is not None
     request.declare(subjects_of(outcome.plan.claims))
     return outcome.plan
@@ -183,7 +194,7 @@ async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
     # `block_endpoints` and the audit log need the affected applications, which only a plan reveals.
     if request.subjects is not None:
         await _planned(request, command)
-    outcome: Outcome = await write(request, command)
+    outcome = await _write(request, command)
     assert outcome.plan is not None
     return await in_background(partial(outcome_object, outcome.plan, outcome.number))
 

@@ -83,7 +83,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
         secret = partial(Assignment, application=application, profile=profile, is_secret=True)
         proposal = Proposal(assignments=tuple(secret(name=it, value=values[it]) for it in values))
         message = f"secrets for {profile or 'all profiles'}: {version}"
-        command = ApplyRelease(proposal=proposal, message=message)
+        command = ApplyRelease(proposal=proposal, message=message, secrets=(profile, version))
         return await _until_unmoved(
             partial(self._release_once, application, command, (profile, version))
         )
@@ -105,7 +105,7 @@ class AgentReleases(msgspec.Struct, frozen=True):
             return earlier[0]
         assert command.proposal is not None
         proposal = replace(command.proposal, base=plan.base)
-        command = replace(command, proposal=proposal, secrets=secrets)
+        command = replace(command, proposal=proposal)
         outcome = await actor.write(command)
         assert outcome.plan is not None
         return self._result(outcome.plan, outcome.number).applications[0]

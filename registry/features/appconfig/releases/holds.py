@@ -149,9 +149,9 @@ async def update_hold(attempt: Attempt, draft: AppDraft) -> None:
     if attempt.proposal.rollback:
         if draft.rollout and draft.rollout.state is State.WAITING:
             return
-        if (draft.new or draft.old).content != draft.old.content or _has_unfinished_files(draft):
+        if (draft.new or draft.old).content != draft.old.content or _ends_files(draft):
             _hold(attempt, draft)
-        else:
+        elif not draft.rejected:
             _renew_hold(draft)
     elif attempt.proposal.upload and draft.current.held_by:
         pushed = (draft.new or draft.old).content if draft.edit.has_files else Content()
@@ -170,9 +170,16 @@ def _renew_hold(draft: AppDraft) -> None:
         draft.hold_cause = draft.current.guarded_by
 
 
-def _has_unfinished_files(draft: AppDraft) -> bool:
-    is_pending = draft.pending is not None and draft.pending_revision.content != draft.old.content
-    return is_pending or any(each.edits[0].has_files for each in draft.queue)
+def _ends_files(draft: AppDraft) -> bool:
+    """Whether a rollback ends an unfinished release that has other files than those served."""
+
+    def has_files(rollout: Rollout) -> bool:
+        if rollout is draft.pending:
+            return draft.pending_revision.content != draft.old.content
+        return rollout.edits[0].has_files
+
+    unfinished = filter(None, (draft.pending, *draft.queue)) if draft.edit.has_files else ()
+    return any(map(has_files, draft.rejected or unfinished))
 
 
 def _hold(attempt: Attempt, draft: AppDraft) -> None:

@@ -41,6 +41,7 @@ from registry.storage.store import Reader
 #: application.
 _NAMED_MAX, _ERRORS_MAX = 5, 3
 
+_NO_FILES_YET: Final = "nothing is served yet, until you release its first files"
 _REMOVAL_WAITS: Final = "its removal needs approval: ask for it when its rollout has ended"
 
 
@@ -120,12 +121,14 @@ class Judge:
         """The proposal asks for what is served. That may end unfinished releases."""
         draft.ends_pending |= draft.pending is not None and draft.new is not None
         await fit_in(self.attempt, draft)
-        if draft.pending and (draft.ends_pending or draft.remainder):
+        if draft.rejected:
+            self._describe_unfinished(draft.rejected[0], "ends")
+        elif draft.pending and (draft.ends_pending or draft.remainder):
             ended = [it.number for it in draft.running_edits if it not in draft.carried_edits]
             number = ended[0] if draft.remainder and ended else draft.pending.number
             self._describe_unfinished(replace(draft.pending, number=number), "ends")
         elif draft.overrules_queue:
-            self._describe_unfinished(overruled(self.attempt, draft)[0], "ends")
+            self._describe_unfinished(overruled(draft)[0], "ends")
 
     def _queued_already(self, draft: AppDraft, reader: Reader) -> Rollout | None:
         """Return the queued release that makes the same change as the draft."""
@@ -156,7 +159,7 @@ class Judge:
         proposal = self.attempt.proposal
         has_files = draft.edit.has_files and not proposal.rollback
         if has_files and not all(each.secret for each in new.overrides):
-            case = await attempt.read(attempt.draft.case, draft.app, new, new)
+            case = replace(await attempt.read(self._case, draft, new), old=new)
             draft.new = new = await in_sandbox(attempt.tenant, comparing.without_contained, case)
         case = await attempt.read(self._case, draft, new)
         is_shown = await attempt.read(attempt.may_show, draft)
@@ -275,6 +278,8 @@ class Judge:
             return Reason("rollback", str(draft.rollback_of))
         if draft.is_removal:
             return Reason("removal")
+        if not (draft.old.content.files or (draft.new and draft.new.content.files)):
+            return Reason(detail=_NO_FILES_YET)
         if not draft.old.content.files:
             return Reason("first")
         if not found.changed:
@@ -286,7 +291,7 @@ class Judge:
         attempt = self.attempt
         pairs = [(draft.base, new)]
         if draft.pending or draft.queue:
-            coming = await attempt.read(coming_revisions, attempt, draft)
+            coming = await attempt.read(coming_revisions, draft)
             pairs += ((each, draft.edit.repeat(new, each)) for each in coming)
         for before, after in pairs:
             if before.content.approval or after.content.approval:

@@ -35,10 +35,10 @@ async def fit_in(attempt: Attempt, draft: AppDraft) -> None:
     if draft.is_removal:
         targets = {target for each in draft.unfinished_edits for target in each.targets}
         draft.edit = Edit(has_files=True, plain=tuple(sorted(targets)))
-    draft.overrules_queue = bool(overruled(attempt, draft))
+    draft.overrules_queue = bool(overruled(draft))
     if draft.is_removal or not (draft.rollout or draft.ends_pending):
         return
-    if _leaves_waiting(attempt, draft):
+    if _leaves_waiting(draft):
         draft.ends_pending = False
         draft.sets_aside = draft.rollout is not None
     if draft.rollout:
@@ -53,18 +53,19 @@ async def fit_in(attempt: Attempt, draft: AppDraft) -> None:
         await _carry_on(attempt, draft, draft.rollout)
 
 
-def overruled(attempt: Attempt, draft: AppDraft) -> list[Rollout]:
+def overruled(draft: AppDraft) -> list[Rollout]:
     """Return the queued releases that the draft ends, or replaces in part."""
-    is_rollback = bool(attempt.proposal.rollback)
     return [
-        it for it in draft.queue if rest_of(it, draft.edit, is_rollback=is_rollback) != it.edits
+        it
+        for it in draft.queue
+        if rest_of(it, draft.edit, ends_waiting=draft.ends_waiting) != it.edits
     ]
 
 
-def coming_revisions(attempt: Attempt, draft: AppDraft, reader: Reader) -> list[Revision]:
+def coming_revisions(draft: AppDraft, reader: Reader) -> list[Revision]:
     """Return the revisions of the unfinished releases that will go on beside the draft."""
     coming = [each for each in draft.queue if surviving(each.edits, draft.edit)]
-    if draft.pending and (draft.carried_edits or _leaves_waiting(attempt, draft)):
+    if draft.pending and (draft.carried_edits or _leaves_waiting(draft)):
         coming.append(draft.pending)
     pairs = ((each.edits, get_revision(reader, each.revision)) for each in coming)
     return [edits[0].repeat(it, draft.base) if len(edits) == 1 else it for edits, it in pairs]
@@ -74,10 +75,10 @@ def _is_urgent(attempt: Attempt) -> bool:
     return attempt.proposal.is_immediate or bool(attempt.proposal.rollback)
 
 
-def _leaves_waiting(attempt: Attempt, draft: AppDraft) -> bool:
+def _leaves_waiting(draft: AppDraft) -> bool:
     """Whether a release waits for approval, and the draft sets nothing of what that one sets."""
     pending = draft.pending
-    if pending is None or pending.state is not State.WAITING or attempt.proposal.rollback:
+    if pending is None or pending.state is not State.WAITING or draft.ends_waiting:
         return False
     return bool(pending.edits) and surviving(pending.edits, draft.edit) == pending.edits
 

@@ -15,8 +15,9 @@ from registry.api_objects.release_plans import StoppedObject
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import DEFAULT
 from registry.features.appconfig.files.policy import EACH_PROFILE
-from registry.features.appconfig.releases import differences, drafting
+from registry.features.appconfig.releases import differences, drafting, rolling_back
 from registry.features.appconfig.releases.applying import MOVED, PREPARE, ApplyRelease, Outcome
+from registry.features.appconfig.releases.assigning import draft_assignments
 from registry.features.appconfig.releases.audience import without_repeated_stops
 from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.releases.comparing import CHANGES_BYTES_MAX
@@ -126,7 +127,7 @@ async def _prepare(
         text = f"the servers do not have {plan.missing[0]}: send the file, not its digest"
         return Outcome(plan=plan) if attempt.is_dry_run else Refused(text, "conflict")
     plan.base = draft.base
-    if not attempt.is_dry_run and proposal.base not in ("", plan.base):
+    if not (attempt.is_dry_run or proposal.rollback) and proposal.base not in ("", plan.base):
         return MOVED
     refusal = await resumption_refusal(attempt) if proposal.resumed else ""
     if refusal and not attempt.is_dry_run:
@@ -142,6 +143,10 @@ async def _prepare(
         await judge.judge(each)
         if each.rollout:
             _check_approval(server, attempt, each)
+    if proposal.rollback:
+        await attempt.read(rolling_back.describe_rollback, attempt)
+        if not attempt.is_dry_run:
+            rolling_back.validate_choice(attempt)
     await attempt.read(_describe, attempt, meanings)
     prepared = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
@@ -159,6 +164,7 @@ async def _prepare(
         person=person_of(attempt.snapshot, attempt.permissions.accessor),
         requester=_requester(server, command),
         is_immediate=proposal.is_immediate,
+        rejection=attempt.rejection(),
     )
     if source := draft.source:  # its author must not approve it, whoever has resumed it
         prepared = replace(prepared, person=source.person, requester=source.requester)
@@ -187,12 +193,13 @@ async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -
     if proposal.removes:
         await attempt.read(drafting.draft_removal, attempt)
     elif proposal.rollback:
-        await drafting.draft_rollback(attempt)
+        await rolling_back.draft_rollback(attempt)
     elif proposal.resumed:
         attempt.draft.source = await attempt.read(draft_resumption, attempt)
     else:
         stamp = _stamp(server, command)
-        await drafting.draft_assignments(attempt, stamp, partial(_encrypt, server))
+        encrypt = partial(_encrypt, server)
+        await draft_assignments(attempt, stamp, encrypt, is_from_plugin=bool(command.secrets))
     return {}
 
 

@@ -9,6 +9,7 @@ from registry.api_objects.release_plans import (
     DriftAction,
     ReleaseFileObject,
     ReleaseStepObject,
+    RollbackChoiceObject,
     StoppedObject,
 )
 from registry.api_objects.rollouts import State
@@ -56,8 +57,12 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     terms: Terms | None = None  # overrides the rollout terms of the manifest
     #: The application whose newest stored files are to be released.
     resumed: Annotated[str, Since(4)] = ""
-    #: Whether `resumed` may bring rolled-back values back.
+    #: Whether it may do what is usually a mistake, such as bringing rolled-back values back.
     is_forced: Annotated[bool, Since(4)] = False
+    #: Whether a profile may keep its own value in place of an assignment's.
+    keeps_own: Annotated[bool, Since(7)] = False
+    #: The release that `rollback` must undo; 0 for the running or served release.
+    undone: Annotated[int | None, Since(7)] = None
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -80,6 +85,7 @@ class Drift(msgspec.Struct, frozen=True, array_like=True, gc=False):
     value: str  # JSON; empty for a secret
     action: DriftAction
     file_value: bytes | None = None  # the JSON value in the files that the override hides
+    all_profiles: Annotated[bool, Since(7)] = False
 
 
 class PlannedApplication(msgspec.Struct, frozen=True, kw_only=True):
@@ -126,6 +132,10 @@ class Plan(msgspec.Struct, kw_only=True):
     failed_before: Annotated[dict[str, int], Since(4)] = {}
     #: Application -> those of `warnings` that are about its change.
     warnings_by_app: Annotated[dict[str, list[str]], Since(4)] = {}
+    #: For a rollback; see `ReleasePlanObject`.
+    undoes: Annotated[int, Since(7)] = 0
+    also_ends: Annotated[list[int], Since(7)] = []
+    choices: Annotated[list[RollbackChoiceObject], Since(7)] = []
 
     def warn(self, app: str, *texts: str) -> None:
         """Add warnings about the change of one application."""

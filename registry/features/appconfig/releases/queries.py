@@ -89,6 +89,9 @@ def summary_of(
             may_approve=it.state is State.WAITING
             and is_second
             and may_approve(permissions, it.app),
+            rejected=it.is_rejected,
+            approved_by=own.approved_by,
+            rejected_by=it.rejected_by,
         )
 
     shown = replace(

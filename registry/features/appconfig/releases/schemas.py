@@ -1,7 +1,8 @@
 """Releases, plans and overrides in requests and responses of the API."""
 
+import re
 import zlib
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Meta, field
@@ -39,6 +40,8 @@ from registry.state.authors import Author
 
 _Name = Annotated[str, Meta(max_length=512)]
 
+_ONE_LINE: Final = re.compile(r"([^\r\n]*+)\r?\n")
+
 
 class UnsetBody(ApiObject, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An override to remove, for all profiles or for one `Profile`."""
@@ -53,11 +56,20 @@ class UnsetBody(ApiObject, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class SetBody(UnsetBody, frozen=True, kw_only=True):
-    """An override to set. Without `Type`, it gets the old value's type. A secret is text."""
+    """An override to set. Without `Type`, it gets the old value's type.
+
+    A secret is text. Without `Type`, a secret of one line loses its line end.
+    """
 
     value: str
     type: Literal["", "text", "json"] = ""
     secret: bool = False
+
+    @property
+    def meant_value(self) -> str:
+        """The value without the line end that `echo` or an editor adds to a secret."""
+        line = _ONE_LINE.fullmatch(self.value) if self.secret and not self.type else None
+        return line[1] if line else self.value
 
 
 class DirectoryBody(ApiObject, frozen=True, forbid_unknown_fields=True):
@@ -83,10 +95,16 @@ class InitBody(DirectoryBody, frozen=True):
 
 
 class RollbackBody(ApiObject, frozen=True, forbid_unknown_fields=True):
-    """A rollback. Without `To`, it ends a rollout, or else returns to the previous release."""
+    """A rollback. Without `To`, it ends a rollout, or else returns to the previous release.
+
+    `Release` is the release to undo or to reject, and 0 means the running or served release. The
+    status is 409 if that is not possible. While a release waits for approval, `apply` needs
+    `Release`, `To` or the `Base` of a plan.
+    """
 
     application: Annotated[str, Meta(min_length=1, max_length=512)]
     to: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
+    release: Annotated[int, Meta(ge=0, le=1 << 53)] | None = None
 
 
 class ReleaseBody(DirectoryBody, frozen=True):
@@ -101,6 +119,9 @@ class ReleaseBody(DirectoryBody, frozen=True):
     applications that get the files. `Prune` lets configurations become empty, and removes
     applications that are no longer claimed. `TakeOver` moves applications from other repositories.
     `Now` skips the rollout.
+
+    `Set` is refused if a profile that it names would keep another value, unless `KeepOwn` is set.
+    It needs `Force` for a new application whose name looks like a typo.
     """
 
     repository: _Name = "default"
@@ -111,6 +132,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
     remove: _Name = ""
     resume: _Name = ""
     force: bool = False
+    keep_own: bool = False
     message: Annotated[str, Meta(max_length=MESSAGE_CHARACTERS_MAX)] = ""
     commit: Annotated[str, Meta(max_length=128)] = ""
     commit_author: Annotated[str, Meta(max_length=256)] = ""
@@ -130,11 +152,16 @@ class ReleaseBody(DirectoryBody, frozen=True):
             raise InvalidInput("Only, Prune and TakeOver need files")
         if has_files and self.resume:
             raise InvalidInput("Resume releases stored files: send no files with it")
-        if self.force and not self.resume:
-            raise InvalidInput("Force needs Resume")
+        if self.force and not (self.resume or self.set):
+            raise InvalidInput("Force needs Resume or Set")
+        if self.keep_own and not self.set:
+            raise InvalidInput("KeepOwn needs Set")
         if self.rollout and (self.now or self.rollback or self.remove):
             raise InvalidInput("Rollout does not go with Now, Rollback or Remove")
-        sets = (it.assignment(value=it.value, type=it.type, is_secret=it.secret) for it in self.set)
+        sets = (
+            it.assignment(value=it.meant_value, type=it.type, is_secret=it.secret)
+            for it in self.set
+        )
         return Proposal(
             repository=self.remove or self.repository,
             upload=pack(self.upload()) if has_files else b"",
@@ -148,6 +175,8 @@ class ReleaseBody(DirectoryBody, frozen=True):
             takes_over=self.take_over,
             resumed=self.resume,
             is_forced=self.force,
+            keeps_own=self.keep_own,
+            undone=self.rollback.release if self.rollback else None,
             is_immediate=self.now,
             terms=self.rollout.terms() if self.rollout else None,
         )
@@ -186,6 +215,7 @@ def plan_object(plan: Plan, throttle: Throttle) -> ReleasePlanObject:
             for each in throttle.through(plan.overrides)
         ],
         more=plan.has_more,
+        choices=plan.choices,
     )
 
 

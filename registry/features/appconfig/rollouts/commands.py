@@ -5,7 +5,7 @@ from typing import Annotated, Final, override
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.api_objects.reasons import Reason
+from registry.api_objects.reasons import Reason, other_rollout_text
 from registry.api_objects.rollouts import State
 from registry.errors import NotFound, PermissionDenied
 from registry.features.appconfig.rollouts.lifecycle import (
@@ -53,18 +53,24 @@ from registry.features.appconfig.store.releases import (
 )
 from registry.features.appconfig.store.rights import (
     person_of,
+    signature_of,
     validate_approver,
     validate_rollback,
     validate_writer,
 )
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
 from registry.values.fields.bounds import Bound, Unsigned
+from registry.values.fields.levels import Since
 
 _App = Annotated[str, Bound(max_length=128)]
 _Reason = Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)]
+
+#: From this feature level, a rollout records who has approved it.
+_APPROVER_LEVEL: Final = 7
 
 OVERTAKEN: Final = Refused("the rollout has changed since it was judged", "conflict")
 
@@ -76,6 +82,7 @@ class _Steering(Command[None], frozen=True, kw_only=True):
 
     app: _App
     reason: _Reason = ""
+    number: Annotated[Unsigned, Since(7)] = 0  # the release that must be running; 0 for any
 
     is_slow = True  # it may update the rows of thousands of instances
 
@@ -89,6 +96,8 @@ class _Steering(Command[None], frozen=True, kw_only=True):
             return Refused(f"no release of {self.app} is being rolled out", "conflict")
         if rollout.state is State.WAITING:
             return Refused(f"release {rollout.number} needs approval first", "conflict")
+        if self.number not in (0, rollout.number):
+            return Refused(other_rollout_text(self.app, self.number, rollout.number), "conflict")
         self.change(tx, rollout)
         touch_release(tx, rollout.number)
         return None
@@ -172,7 +181,9 @@ class ApproveRelease(Command[None], tag="config-release-approve", frozen=True, k
         waiting = [each for each in found if each and each.state is State.WAITING]
         if not waiting:
             return Refused(f"release {self.number} is not waiting for this approval", "conflict")
-        for rollout in waiting:
+        is_recorded = state_level(tx) >= _APPROVER_LEVEL
+        name = signature_of(tx, tx.origin.accessor) if is_recorded and tx.origin else ""
+        for rollout in (replace(each, approved_by=name) for each in waiting):
             note_rollout(tx, rollout, "approved", self.reason)
             if rollout.is_queued:
                 enqueue(tx, replace(rollout, state=State.RUNNING, is_approved=True))

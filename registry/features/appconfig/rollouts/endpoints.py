@@ -3,7 +3,9 @@
 from collections.abc import Iterable
 from typing import Final
 
+from registry.api_objects.reasons import other_rollout_text
 from registry.api_objects.rollouts import RolloutObject
+from registry.errors import ServerTooOld
 from registry.features.appconfig.files.content import validate_name
 from registry.features.appconfig.rollouts.commands import (
     PauseRollout,
@@ -18,7 +20,7 @@ from registry.http.operations import UINT64, ErrorResponse, Parsed, QueryFlag, a
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.requests.targets import origin_of, write
-from registry.http.responses.errors import to_error
+from registry.http.responses.errors import accepted, to_error
 from registry.state.base import Refused
 
 routes = Routes(is_namespaced=True)
@@ -32,6 +34,13 @@ CONFLICT: Final = ErrorResponse(409, "…")
 _RELEASE: Final = Parsed(
     "release",
     "The number of the release; by default the application's last one.",
+    UINT64,
+    parse=parse_uint,
+    invalid=NO_NUMBER,
+)
+_RUNNING: Final = Parsed(
+    "release",
+    "The release to promote. The status is 409 if another release is being rolled out.",
     UINT64,
     parse=parse_uint,
     invalid=NO_NUMBER,
@@ -67,21 +76,31 @@ async def rollout(request: ApiRequest) -> ReadResponse[RolloutObject]:
 
 
 async def _steer(
-    request: ApiRequest, kind: type[PromoteRollout | PauseRollout | ResumeRollout]
+    request: ApiRequest, kind: type[PromoteRollout | PauseRollout | ResumeRollout], number: int = 0
 ) -> None:
     validate_name(app := APPLICATION.of(request))
     request.declare(subjects_of([app]))
     reason = REASON.of(request) or "requested by an operator"
-    await write(request, kind(app=app, reason=reason, origin=origin_of(request, reason)))
+    await write(
+        request, kind(app=app, reason=reason, number=number, origin=origin_of(request, reason))
+    )
 
 
-@routes.put("/v1/release/promote/", *_STEERING)
+@routes.put("/v1/release/promote/", *_STEERING, _RUNNING, NO_NUMBER)
 async def promote(request: ApiRequest) -> None:
     """End the rollout of an application by serving its release to all instances now.
 
     It needs write on all of `config/APP/`.
     """
-    await _steer(request, PromoteRollout)
+    number = _RUNNING.of(request) or 0
+    try:
+        await _steer(request, PromoteRollout, number)
+    except ServerTooOld:  # nothing was executed; until the upgrade is finished, compare it here
+        app = APPLICATION.of(request)
+        found = accepted((await ask(request, GetRollout(app=app), at_once=True)).value)
+        if found.release != number:
+            raise CONFLICT.error(other_rollout_text(app, number, found.release)) from None
+        await _steer(request, PromoteRollout)
 
 
 @routes.put("/v1/release/pause/", *_STEERING)

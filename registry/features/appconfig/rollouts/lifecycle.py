@@ -418,6 +418,7 @@ def _at_step_of(earlier: Rollout, rollout: Rollout) -> Rollout:
         edits=rollout.edits,
         first_number=0,
         switches=rollout.switches,
+        approved_by=rollout.approved_by,
     )
 
 

@@ -13,7 +13,6 @@ from registry.features.appconfig.rollouts.schemas import gap_objects, instance_o
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
     Evidence,
-    activity_of,
     carrier_of,
     get_rollout,
     last_rollout,
@@ -55,10 +54,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )
     trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
-    # Show a rollback as finished once all instances are served the current release, although the
-    # leader still waits for the last restarts.
-    has_returned = rollout.phase == RETURNING and not activity_of(reader, app).pins
-    phase = "" if has_returned else rollout.phase
+    phase = rollout.phase
     until_ms = rollout.phase_ms + rollout.terms.bake_ms
     has_terms = rollout.steps and may_read_folder(permissions, app)
     return RolloutObject.of(
@@ -81,6 +77,10 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         instances=[instance_object(_shown(permissions, it)) for it in trials] if is_listed else [],
         gaps=gap_objects(rollout.gaps) if is_listed else [],
         terms=terms_object(rollout.terms) if has_terms else None,
+        carries=[each.number for each in rollout.edits if each.number != rollout.number],
+        rejected=rollout.is_rejected,
+        approved_by=rollout.approved_by if is_listed else "",
+        rejected_by=rollout.rejected_by if is_listed else "",
     )
 
 

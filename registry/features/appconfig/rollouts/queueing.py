@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.rollouts.lifecycle import announce
+from registry.features.appconfig.rollouts.lifecycle import announce, end_rollout
 from registry.features.appconfig.rollouts.records import RETURNING, Rollout
 from registry.features.appconfig.rollouts.setbacks import is_harm_lasting, last_setback
 from registry.features.appconfig.rollouts.storage import (
@@ -105,18 +105,30 @@ def end_queued(tx: Transaction, rollout: Rollout, state: State, reason: Reason) 
     announce(tx, dequeue(tx, rollout).in_state(state, reason))
 
 
-def rest_of(queued: Rollout, later: Edit, *, is_rollback: bool) -> tuple[Edit, ...]:
-    """Return what a later release leaves of a queued release. A rollback declines an approval."""
+def reject(tx: Transaction, rollout: Rollout, name: str, message: str) -> None:
+    """End a release that waits for approval, in the queue or not, and record who has done so."""
+    rollout = replace(rollout, is_withdrawn=True, rejected_by=name)
+    reason = Reason("rejected", message)
+    if rollout.is_queued:
+        end_queued(tx, rollout, State.ABORTED, reason)
+    else:
+        end_rollout(tx, rollout, State.ABORTED, reason, withdraws=True)
+
+
+def rest_of(queued: Rollout, later: Edit, *, ends_waiting: bool) -> tuple[Edit, ...]:
+    """Return what a later release leaves of a queued release."""
     is_waiting = queued.state is State.WAITING
-    rest = () if is_rollback and is_waiting else surviving(queued.edits, later)
+    rest = () if ends_waiting and is_waiting else surviving(queued.edits, later)
     # An approval is for a whole release, and never for a part of it.
     return () if rest != queued.edits and (is_waiting or queued.is_approved) else rest
 
 
-def overrule(tx: Transaction, app: str, later: Edit, *, is_rollback: bool) -> None:
+def overrule(
+    tx: Transaction, app: str, later: Edit, *, is_rollback: bool, ends_waiting: bool
+) -> None:
     """Take what a later release sets out of the queued releases, and end those that are empty."""
     for each in queued_rollouts(tx, app):
-        if (rest := rest_of(each, later, is_rollback=is_rollback)) == each.edits:
+        if (rest := rest_of(each, later, ends_waiting=ends_waiting)) == each.edits:
             continue
         if rest:
             enqueue(tx, replace(each, edits=rest))

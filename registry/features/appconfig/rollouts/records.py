@@ -216,6 +216,10 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The instances that were critical at `open_index`. They get the release, but have no vote.
     down: Annotated[tuple[Place, ...], Since(4)] = ()
 
+    #: The names of the people who have approved or rejected it. See `rights.signature_of`.
+    approved_by: Annotated[str, Since(7)] = ""
+    rejected_by: Annotated[str, Since(7)] = ""
+
     @property
     def why(self) -> Reason:
         """Why the rollout has its state."""
@@ -227,6 +231,12 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def in_state(self, state: State, why: Reason) -> Rollout:
         return replace(self, state=state, cause=why.cause, reason=why.detail)
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether a person has ended the release before any instance could get it."""
+        is_ended = self.state is State.ABORTED and self.why.cause in ("rejected", "rolled-back")
+        return is_ended and not self.began_index
 
     @property
     def awaits_recovery(self) -> bool:

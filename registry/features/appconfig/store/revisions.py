@@ -85,6 +85,11 @@ def label_of(*profiles: str) -> str:
     return ",".join(profiles) or DEFAULT
 
 
+def scope_of(profile: str) -> str:
+    """Say for which readers an override is. The profile `default` is not all profiles."""
+    return profile or "all profiles"
+
+
 def _source_of(override: Override) -> Source:
     kind = f"secret {override.secret[-8:]}" if override.secret else "override"
     return Source(

@@ -20,6 +20,7 @@ from registry.state.acl.declarations import validate_stored
 from registry.state.acl.tables import find_token, login_name
 from registry.state.authors import Author, shown_author
 from registry.storage.store import Reader
+from registry.values.acl import ANONYMOUS_ACCESSOR
 
 ROOT: Final = b"config/"
 _NAME_MAX: Final = 64
@@ -134,6 +135,12 @@ def name_of(reader: Reader, accessor: str) -> str:
     if token is None:
         return ""
     return login_name(reader, token) or (token.subject or token.description)[:_NAME_MAX]
+
+
+def signature_of(reader: Reader, accessor: str) -> str:
+    """Like `name_of`, but a token without a name is called by the start of its accessor."""
+    is_known = accessor not in ("", ANONYMOUS_ACCESSOR)
+    return name_of(reader, accessor) or f"token {accessor[:8]}" if is_known else ""
 
 
 def shown_revision(permissions: Permissions, revision: Revision) -> Revision:

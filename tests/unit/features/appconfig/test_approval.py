@@ -130,7 +130,7 @@ async def test_a_queued_release_still_needs_its_approval(agent: Guarded, approve
     await agent.ok("PUT release/approve/2", approver)
     again = setting("key", "2", "pay", Secret=True)
     assert states(await agent.ok(APPLY, body=again)) == {"pay": "waiting"}
-    await agent.ok(APPLY, body=rollback("pay"))
+    await agent.ok(APPLY, body=rollback("pay", Release=3))
     await apply(agent, CHANGED)
     await agent.ok("PUT release/promote/pay")
     found = [states(await agent.ok(f"GET release/state/{each}"))["pay"] for each in (2, 3, 4)]
@@ -176,7 +176,7 @@ async def test_an_unapproved_release_leaves_a_rollout_alone(agent: Guarded, appr
 async def test_resumed_files_keep_their_author(agent: Guarded, approver: str) -> None:
     author = await agent.token(key="config/:write approvals/:write")
     await apply(agent, CHANGED, author)
-    await agent.ok(APPLY, body=rollback("pay"))
+    await agent.ok(APPLY, body=rollback("pay", Release=2))
     assert states(await agent.ok(APPLY, body=resume("pay", force=True))) == {"pay": "waiting"}
     assert await agent.status("PUT release/approve/3", author) == 403
     await agent.ok("PUT release/approve/3", approver)
@@ -201,5 +201,5 @@ async def test_a_value_that_a_secret_hides_needs_approval(
         await agent.ok(f"PUT release/approve/{number}", approver)
     if "Files" in change:
         change = {"Files": change["Files"] | {"registry.yaml": only_prod["registry.yaml"]}}
-    found = states(await agent.ok(PLAN, body=change))
+    found = states(await agent.ok(PLAN, body=change | {"KeepOwn": "Set" in change}))
     assert found == {"pay": "waiting" if is_needed else "applied"}

@@ -215,7 +215,7 @@ async def test_the_recipe_obeys_approval_and_repeats_no_withdrawn_secret(tmp_pat
 
         wrong = tasks.create_task(recipe["rotate"](api, token, "1", "wrong"))
         await until(is_waiting)
-        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+        await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web", "Release": 4}})
         assert (await wrong).state == "aborted"
         source = (await api.releases.details("web", (await wrong).release)).source
         assert (source.startswith("the plugin "), source.endswith(": 1)")) == (True, True)

@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.merging import merge, typed_value
+from registry.features.appconfig.documents.merging import merge
 from registry.features.appconfig.documents.schemas import violations
 from registry.features.appconfig.documents.sources import Source
+from registry.features.appconfig.documents.typed_values import typed_value
 from support.inputs.documents import file, override
 
 INTEGER = {"type": "integer"}

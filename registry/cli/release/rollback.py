@@ -1,0 +1,179 @@
+"""The command that undoes one release of an application, and waits for its instances."""
+
+from typing import Any, Literal
+
+from msgspec.structs import replace
+
+from registry.api_objects.reasons import choices_text
+from registry.api_objects.release_plans import ReleasePlanObject, RollbackChoiceObject
+from registry.api_objects.releases import ReleaseObject
+from registry.api_objects.rollouts import ReleaseStatusObject
+from registry.cli.command import (
+    FORMAT,
+    CommandError,
+    Invocation,
+    command,
+    fails_as,
+    without_unset,
+)
+from registry.cli.on_call import screen
+from registry.cli.release.outcomes import UNFINISHED, Follower
+from registry.cli.release.plans import names_text, releases_text, warn
+from registry.cli.release.rollouts import (
+    REASON,
+    application_argument,
+    named_release,
+    read_application,
+    release_number,
+)
+from registry.cli.release.sending import apply_plan, report, review, send
+from registry.cli.responses import decode
+from registry.client import key_path
+from registry.errors import RegistryError
+from registry.values.text.goflags import Flag, switch
+
+
+@command(
+    "release rollback [options] APP",
+    Flag(
+        "release",
+        "The release to undo or reject; fail if it is another by now. `current` is the running or "
+        "served release.",
+        default="",
+        metavar="number",
+    ),
+    Flag(
+        "to", "The release to return to; by default the one before.", default="", metavar="number"
+    ),
+    switch("now", "Return all instances at once, not a quarter at a time."),
+    switch("detach", "Do not wait for the instances to go back."),
+    REASON,
+    FORMAT,
+    flags_anywhere=True,
+)
+def rollback(call: Invocation) -> int:
+    """Ends the rollout of an application, or else returns it to what it was served before.
+
+    Its secrets stay as they are, and so do all other applications. After a rollback of files, new
+    files are held: revert or correct the change, and then run `release resume`. While a release
+    waits for approval, it needs -release or -to. It waits for the instances, and exits with 4 if
+    one of them has not gone back within the grace time.
+
+    $ registry release rollback web -release=42
+    $ registry release rollback web -to=41
+    """
+    advice = (
+        "`registry release rollback APP -release={number}` undoes it, and -to={number} returns "
+        "to that release"
+    )
+    app = application_argument(call, advice)
+    to = call["to"] and release_number(call["to"])
+    wanted = {"Application": app} | without_unset({"To": to})
+    body = {"Rollback": wanted, "Now": call["now"], "Message": call["m"]}
+    found = _plan(call, app, body, named_release(call))
+    if found.changed and not call.wants_json:
+        text = f"This undoes release {found.undoes} of {app}"
+        if found.also_ends:
+            text += f", and also ends {releases_text(found.also_ends)}"
+        screen.say(f"{text}.", screen.BOLD)
+    review(call, found)
+    if not found.changed:
+        raise CommandError(
+            f"Error! Nothing was rolled back: {app} is on release {to}. To undo that release, "
+            "leave out -to"
+        )
+    outcome = apply_plan(call, {**body, "Base": found.base})
+    late = []
+    if not (call["detach"] or call["now"]):
+        for each in outcome.value.applications:
+            if each.state != "waiting":
+                Follower(call, each.release).wait_for_return(app)
+                late = _late_instances(call, app, found)
+    status = report(call, outcome, waits=False, status=UNFINISHED if late else 0)
+    if late:
+        warn(f"not gone back yet: {names_text(late)}. See `registry release status {app}`")
+    return status
+
+
+def _plan(call: Invocation, app: str, body: dict[str, Any], named: int | None) -> ReleasePlanObject:
+    """Plan the rollback of the named release, and complete `body` for it.
+
+    The plan's `Base` holds the servers to the releases that it lists. So `Release`, which needs a
+    finished upgrade, is sent only if the plan without it is about another release.
+    """
+    found = refusal = None
+    try:
+        found = decode(send(call, "plan", body), ReleasePlanObject)
+    except CommandError as error:
+        refusal = error
+    if found is not None:
+        found = found if found.undoes else _completed(call, app, found, body)
+        if found.choices and named is None:
+            text = f"A release of {app} waits for approval. {choices_text(app, found.choices)}"
+            raise CommandError(f"Error! {text}")
+        is_waiting = RollbackChoiceObject(found.undoes, "waiting") in found.choices
+        if named in (None, found.undoes) or not (named or is_waiting):
+            return found
+    elif refusal and named is None:
+        raise refusal
+    body["Rollback"] |= {"Release": named}
+    try:
+        return decode(send(call, "plan", body), ReleasePlanObject)
+    except CommandError as error:
+        if refusal:
+            raise refusal from None
+        assert found is not None
+        if any(named in (0, each.release) for each in found.choices):
+            advice = f"`registry release rollback {app} -to=N` returns to release N"
+            raise CommandError(f"{str(error).removesuffix('.')}. In any case, {advice}") from error
+        choices = found.choices or [RollbackChoiceObject(found.undoes, _state_in(found))]
+        text = f"A rollback of {app} would not undo release {named}, so nothing was rolled back"
+        raise CommandError(f"Error! {text}. {choices_text(app, choices)}") from error
+
+
+def _state_in(plan: ReleasePlanObject) -> Literal["running", "served"]:
+    return "running" if any(each.action == "ends" for each in plan.applications) else "served"
+
+
+def _completed(
+    call: Invocation, app: str, plan: ReleasePlanObject, body: dict[str, Any]
+) -> ReleasePlanObject:
+    """Add the numbers that the plan of a leader of version 0.14 lacks, during its upgrade."""
+    with fails_as("Error reading releases"):
+        stored = call.client.get("/v1/release/list", {"app": app}).json()
+    states = {
+        release.number: each.state
+        for release in decode(stored, list[ReleaseObject])
+        for each in release.applications
+    }
+    waiting = sorted(number for number, state in states.items() if state == "waiting")
+    served = known.release if (known := read_application(call, app)) else 0
+    undoes = next((each.release for each in plan.applications if each.action == "ends"), served)
+    choices = []
+    if waiting and "To" not in body["Rollback"]:
+        is_running = states.get(undoes) == "running"
+        choices = [
+            RollbackChoiceObject(undoes, "running")
+            if is_running
+            else RollbackChoiceObject(served, "served")
+        ]
+        choices += (RollbackChoiceObject(each, "waiting") for each in waiting)
+    others = [each for each in waiting if each != undoes]
+    return replace(plan, undoes=undoes, also_ends=others, choices=choices)
+
+
+def _late_instances(call: Invocation, app: str, plan: ReleasePlanObject) -> list[str]:
+    """Return the instances that still run an undone release, as far as the token may see them."""
+    try:
+        answer = call.client.get(key_path("/v1/release/status", app)).json()
+    except RegistryError:
+        return []
+    # An instance whose values stay the same need not report another release.
+    changed = {each.profile for each in plan.changes}
+    ends_rollout = _state_in(plan) == "running"
+    return [
+        each.instance
+        for each in decode(answer, ReleaseStatusObject).instances
+        if each.follows and each.release in (plan.undoes, *plan.also_ends)
+        if ends_rollout or (",".join(each.profiles) or "default") in changed
+    ]

@@ -1,0 +1,181 @@
+"""Drafts a release that sets or drops overrides and secrets."""
+
+import uuid
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from registry.characters import is_printable
+from registry.errors import InvalidInput, NotFound
+from registry.features.appconfig.files.content import (
+    validate_name,
+)
+from registry.features.appconfig.files.typos import is_application_typo
+from registry.features.appconfig.releases import comparing, effects
+from registry.features.appconfig.releases.claims import named_in
+from registry.features.appconfig.releases.drafting import Attempt
+from registry.features.appconfig.releases.drafts import AppDraft, Draft
+from registry.features.appconfig.releases.proposals import Assignment
+from registry.features.appconfig.rollouts.choosing import grouped
+from registry.features.appconfig.rollouts.fleet import reported_profiles
+from registry.features.appconfig.store.current import (
+    known_applications,
+)
+from registry.features.appconfig.store.edits import Edit
+from registry.features.appconfig.store.objects import (
+    SECRET,
+    Stored,
+    get_tree,
+)
+from registry.features.appconfig.store.repositories import (
+    REPOSITORIES,
+)
+from registry.features.appconfig.store.revisions import (
+    EMPTY,
+    Override,
+    Revision,
+    scope_of,
+)
+from registry.features.appconfig.store.rights import (
+    may_list,
+    secret_key,
+)
+from registry.runtime.sandbox import in_sandbox
+from registry.storage.store import Reader
+
+#: The limit for the JSON of an override or a secret.
+VALUE_BYTES_MAX: Final = 32 << 10
+
+Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
+
+
+async def draft_assignments(
+    attempt: Attempt, stamp: Override, encrypt: Encrypt, *, is_from_plugin: bool
+) -> None:
+    """Draft changes of overrides. New overrides take their time, author and message from `stamp`.
+
+    A plugin copies secrets as they are, and nobody could give it a flag. So its secrets may replace
+    any value, and may be hidden by others.
+    """
+    assignments = attempt.proposal.assignments
+    for each in assignments:
+        _validate_assignment(each)
+    by_application = grouped(assignments, lambda each: each.application)
+    attempt.plan.claims = sorted(by_application)
+    attempt.validate_right(by_application)
+    for app, own in sorted(by_application.items()):
+        draft = await attempt.read(attempt.load, app)
+        await attempt.read(_validate_targets, attempt, draft, own)
+        draft.edit = _edit_of(draft, own)
+        make = partial(_override, attempt.draft, stamp, encrypt)
+        case = await attempt.read(_case, attempt, draft)
+        case = replace(case, new=await _assigned(attempt, draft, case, own, make))
+        if not is_from_plugin:
+            await in_sandbox(attempt.tenant, effects.validate_types, case, own)
+            if attempt.has_level_7 and not attempt.proposal.keeps_own:
+                await in_sandbox(attempt.tenant, effects.validate_reach, case, own)
+        draft.new = await in_sandbox(attempt.tenant, effects.without_repetitions, case, own)
+        # Remove an empty application that has no repository, because no prune would remove it.
+        draft.is_removal = draft.new == EMPTY and not draft.current.repository
+        if draft.base.content.files:
+            for name in sorted({each.profile for each in own} - {"", *draft.base.profiles}):
+                attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
+
+
+def _case(attempt: Attempt, draft: AppDraft, reader: Reader) -> comparing.Case:
+    base = draft.base
+    texts = {each.digest for each in base.content.files if each.role == "values"}
+    objects = attempt.draft.packed(comparing.needed_objects(base) | texts, reader)
+    reported = reported_profiles(reader, draft.app)[: comparing.REPORTED_MAX]
+    return comparing.Case(draft.app, base, base, objects, attempt.draft.secrets, reported)
+
+
+async def _assigned(
+    attempt: Attempt,
+    draft: AppDraft,
+    case: comparing.Case,
+    assignments: list[Assignment],
+    make: Callable[[Assignment, str], Awaitable[Override]],
+) -> Revision:
+    """Return the draft's base with the assignments as its newest overrides."""
+    values = await in_sandbox(attempt.tenant, effects.typed, case, assignments)
+    overrides = {each.target: each for each in draft.base.overrides}
+    unfinished = {target for each in draft.unfinished_edits for target in each.targets}
+    for each, value in zip(assignments, values, strict=True):
+        target = each.profile, each.name
+        old = overrides.pop(target, None)
+        where = f"{each.name} in {each.application} ({scope_of(each.profile)})"
+        if each.value is None:
+            if old is None and target not in unfinished:
+                raise NotFound(f"there is no override of {where}: see `registry release status`")
+            continue
+        if len(value.encode()) > VALUE_BYTES_MAX:
+            raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
+        if old and old.secret and not each.is_secret:
+            raise InvalidInput(f"{where} is a secret: use -secret")
+        overrides[target] = await make(each, value)
+    return replace(draft.base, overrides=tuple(overrides.values()))
+
+
+def _validate_targets(
+    attempt: Attempt, draft: AppDraft, assignments: list[Assignment], reader: Reader
+) -> None:
+    """Raise `InvalidInput` or `NotFound` for what is probably not the place that the user means."""
+    app = draft.app
+    if not (values := [each for each in assignments if each.value is not None]):
+        return
+    if not attempt.proposal.is_forced and (meant := _meant_application(attempt, draft, reader)):
+        raise InvalidInput(
+            f"there is no application {app}; did you mean {meant}? If {app} is a new application, "
+            "release its files first, or add -force"
+        )
+    # A secret may come before the first release of files, whose schema may require that secret.
+    if not (draft.base.content.files or all(each.is_secret for each in values)):
+        raise NotFound(f"there is no configuration for {app}: release its files first")
+
+
+def _meant_application(attempt: Attempt, draft: AppDraft, reader: Reader) -> str:
+    """Return the existing application that a new name is a typo of, if the token may know it."""
+    if draft.current.has_row:
+        return ""
+    trees = (get_tree(reader, each.tree) for each in REPOSITORIES.scan(reader))
+    names = {it.app for it in known_applications(reader)}.union(*map(named_in, trees))
+    similar = (each for each in sorted(names) if is_application_typo(draft.app, each))
+    shown = (each for each in similar if may_list(attempt.permissions, each))
+    return "" if draft.app in names else next(shown, "")
+
+
+def _edit_of(draft: AppDraft, assignments: list[Assignment]) -> Edit:
+    """Return what the assignments set. Dropping a secret counts as setting a secret."""
+    secrets = {each.target for each in draft.base.overrides if each.secret}
+    secrets.update(target for each in draft.unfinished_edits for target in each.secrets)
+    last = {(each.profile, each.name): each for each in assignments}
+    secrets.update(target for target, each in last.items() if each.is_secret)
+    return Edit(
+        plain=tuple(sorted(last.keys() - secrets)), secrets=tuple(sorted(last.keys() & secrets))
+    )
+
+
+def _validate_assignment(each: Assignment) -> None:
+    validate_name(each.application)
+    if each.profile:
+        validate_name(each.profile)
+    if not (each.name and is_printable(each.name)):
+        raise InvalidInput("an override needs a name, without control characters")
+    if each.is_secret and not each.value:
+        raise InvalidInput(f"the secret {each.name} is empty")
+
+
+async def _override(
+    draft: Draft, stamp: Override, encrypt: Encrypt, wanted: Assignment, value: str
+) -> Override:
+    override = replace(stamp, name=wanted.name, profile=wanted.profile)
+    if not wanted.is_secret:
+        return replace(override, value=value)
+    secret_id = SECRET + uuid.uuid4().hex
+    key = secret_key(wanted.application, wanted.profile, wanted.name)
+    draft.objects[secret_id] = Stored(await encrypt(key, value.encode()), key)
+    draft.secrets[secret_id] = value
+    return replace(override, secret=secret_id)

@@ -1,0 +1,171 @@
+"""Drafts a rollback: decides which release it undoes, and lists what else ends with that."""
+
+import hashlib
+
+from msgspec.structs import replace
+
+from registry.api_objects.reasons import choices_text
+from registry.api_objects.release_plans import RollbackChoiceObject
+from registry.api_objects.rollouts import State
+from registry.errors import NotFound
+from registry.features.appconfig.releases.claims import named_in
+from registry.features.appconfig.releases.drafting import Attempt, Conflict
+from registry.features.appconfig.releases.drafts import AppDraft
+from registry.features.appconfig.releases.history import rollback_target, served_before
+from registry.features.appconfig.releases.overlapping import overruled
+from registry.features.appconfig.rollouts.storage import rollouts_of
+from registry.features.appconfig.store.current import (
+    Current,
+)
+from registry.features.appconfig.store.edits import Edit, surviving
+from registry.features.appconfig.store.objects import (
+    get_tree,
+)
+from registry.features.appconfig.store.releases import get_release
+from registry.features.appconfig.store.repositories import head_of
+from registry.features.appconfig.store.revisions import Revision
+from registry.storage.store import Reader
+
+
+async def draft_rollback(attempt: Attempt) -> None:
+    """Draft a rollback. Raises `Conflict` if the release that it names is not the one to undo.
+
+    It keeps the current approval policy, and also the current secrets, since the old secrets may
+    have been revoked.
+    """
+    proposal = attempt.proposal
+    attempt.validate_rollback_right(proposal.rollback)
+    draft = await attempt.read(attempt.load, proposal.rollback)
+    attempt.plan.undoes = undone = _undone_release(attempt, draft)
+    is_rejection = any(each.number == undone for each in draft.waiting)
+    # Below level 7, `apply` lets a rollback end all releases that wait for approval, or none.
+    draft.ends_waiting = not attempt.has_level_7 or proposal.rollback_to == draft.current.number > 0
+    if is_rejection and not draft.ends_waiting:
+        draft.rejected = [each for each in draft.waiting if each.number == undone]
+        return
+    draft.ends_pending = draft.pending is not None
+    unfinished = draft.unfinished_edits if draft.ends_waiting else _begun_edits(draft)
+    plain = {target for each in unfinished for target in each.plain}
+    has_files = draft.ends_waiting or any(each.has_files for each in unfinished)
+    ends_change = is_rejection or not all(each.has_only_secrets for each in unfinished)
+    if proposal.rollback_to != draft.current.number if proposal.rollback_to else not ends_change:
+        new = await _draft_return(attempt, draft)
+        has_files |= new.content != draft.old.content
+        plain.update(Edit.between(draft.old, new).plain)
+        plain.difference_update(target for each in unfinished for target in each.secrets)
+    draft.edit = Edit(has_files=has_files, plain=tuple(sorted(plain)))
+
+
+def _begun_edits(draft: AppDraft) -> list[Edit]:
+    """Return the unfinished changes that do not wait for approval."""
+    queued = (each.edits[0] for each in draft.queue if each.state is not State.WAITING)
+    return [*draft.running_edits, *queued]
+
+
+def _current_choice(draft: AppDraft) -> RollbackChoiceObject:
+    """Return the release that a rollback undoes if none waits for approval."""
+    for edits in draft.running_edits, _begun_edits(draft):
+        if numbers := [each.number for each in edits if not each.has_only_secrets]:
+            return RollbackChoiceObject(max(numbers), "running")
+    return RollbackChoiceObject(draft.current.number, "served")
+
+
+def _undone_release(attempt: Attempt, draft: AppDraft) -> int:
+    """Return the release that the rollback is about. List the choices if the client must choose."""
+    proposal = attempt.proposal
+    app = draft.app
+    current = _current_choice(draft)
+    waiting = [each.number for each in draft.waiting]
+    choices = [current] * bool(current.release)
+    choices += (RollbackChoiceObject(each, "waiting") for each in waiting)
+    if proposal.undone is None and waiting and not proposal.rollback_to:
+        attempt.plan.choices = choices
+        return current.release if current.state == "running" else waiting[0]
+    allowed = {current.release, *(() if proposal.rollback_to else waiting)}
+    # A change that goes on after `-now` or a rollback has a second number, that of its rollout.
+    numbers = {each.number for each in draft.running_edits}
+    if (
+        current.state == "running"
+        and numbers
+        and proposal.undone in {draft.current.rollout} - numbers
+    ):
+        return current.release
+    if proposal.undone and proposal.undone not in allowed:
+        raise Conflict(
+            f"release {proposal.undone} is not the release of {app} that a rollback would undo, "
+            f"so nothing was rolled back. {choices_text(app, choices)}"
+        )
+    return proposal.undone or current.release
+
+
+async def _draft_return(attempt: Attempt, draft: AppDraft) -> Revision:
+    """Draft the return to an earlier release, and return the new revision."""
+    number = attempt.proposal.rollback_to
+    current = draft.current
+    old = draft.old
+    before = await attempt.read(served_before, current, None)
+    while before and not await attempt.differs(draft, old, before.revision):
+        before = await attempt.read(served_before, current, before)
+    target = await attempt.read(lambda reader: rollback_target(reader, current, number, before))
+    if not current.is_known:
+        await attempt.read(_validate_own_file, current, target.number)
+    plain = {each.target: each for each in target.revision.overrides if not each.secret}
+    secrets = {each.target: each for each in old.overrides if each.secret}
+    content = replace(target.revision.content, approval=old.content.approval)
+    draft.new = Revision(content, tuple((plain | secrets).values()))
+    draft.needs_approval = before is None or before.number != target.number
+    draft.rollback_of = target.rollback_of or target.number
+    draft.files_number = target.files_number
+    return draft.new
+
+
+def _validate_own_file(current: Current, number: int, reader: Reader) -> None:
+    """Raise `NotFound` if no file is named after the application, which suggests a typo.
+
+    A Spring repository serves its shared files under any name.
+    """
+    release = get_release(reader, number)
+    trees = head_of(reader, current.repository), get_tree(reader, release.tree if release else "")
+    if not any(current.app in named_in(each) for each in trees):
+        raise NotFound(
+            f"{current.app} is not a known application, and has no file of its own: see `registry "
+            "release status`. To roll back a whole repository, revert the commit and apply it"
+        )
+
+
+def describe_rollback(attempt: Attempt, reader: Reader) -> None:
+    """List the further releases that a judged rollback ends, and make the plan's `base` of them.
+
+    So a rollback is refused if it would end other releases than its plan has shown, and for no
+    other concurrent change.
+    """
+    plan = attempt.plan
+    draft = attempt.draft.apps[attempt.proposal.rollback]
+    ended = {each.number for each in (*overruled(draft), *draft.rejected)}
+    if (pending := draft.pending) and pending.state is State.WAITING:
+        ended.update([pending.number] * draft.ends_pending)
+    elif draft.ends_pending or draft.remainder:
+        ended.update(it.number for it in draft.running_edits if not surviving([it], draft.edit))
+    if not draft.ends_waiting:
+        draft.rejected = [each for each in draft.waiting if each.number in ended]
+    for each in rollouts_of(reader, draft.app) if draft.rollback_of else ():
+        is_served = each.state.is_published and not each.is_withdrawn
+        if is_served and (each.rollback_of or each.number) > draft.rollback_of:
+            ended.update(it.number for it in each.edits if not it.has_only_secrets)
+    plan.also_ends = sorted(ended - {plan.undoes})
+    shown = draft.app, plan.undoes, plan.also_ends, draft.rollback_of
+    plan.base = hashlib.sha256(repr(shown).encode()).hexdigest()[:16]
+
+
+def validate_choice(attempt: Attempt) -> None:
+    """Raise `Conflict` unless the client has said or seen which releases the rollback ends."""
+    proposal = attempt.proposal
+    plan = attempt.plan
+    app = proposal.rollback
+    if proposal.base not in ("", plan.base):
+        raise Conflict(
+            f"the releases of {app} have changed since the plan, so nothing was rolled back: see "
+            f"`registry release list -app={app}`, and plan it again"
+        )
+    if plan.choices and not proposal.base:
+        raise Conflict(f"a release of {app} waits for approval. {choices_text(app, plan.choices)}")
