@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from urllib.error import URLError
+from urllib.error import HTTPError, URLError
 
 import pytest
 
@@ -96,8 +96,12 @@ class Prometheus:
 
     def ask(self, path: str, **parameters: str) -> Any:
         query = urllib.parse.urlencode(parameters)
-        with urllib.request.urlopen(f"{self._url}{path}?{query}", timeout=10) as answer:
-            return json.load(answer)["data"]
+        try:
+            with urllib.request.urlopen(f"{self._url}{path}?{query}", timeout=10) as answer:
+                return json.load(answer)["data"]
+        except HTTPError as error:
+            error.close()  # it holds the response
+            raise
 
     def targets(self, job: str) -> dict[str, dict[str, Any]]:
         """Return the active targets of a scrape job by `instance`; empty during the start."""
