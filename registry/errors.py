@@ -341,6 +341,8 @@ class TimedOut(Unavailable):
 class OutcomeUnknown(Unavailable):
     """The leader or its answer was lost during a request. A write may still take effect (R-66)."""
 
+    CODE = "outcome-unknown"  # in the header `X-Registry-Error`
+
 
 class Unreachable(Unavailable):
     """The connection to a peer failed, so nothing was sent and a retry is safe."""

@@ -41,7 +41,7 @@ services:
     container_name: node4
     hostname: node4
     command: agent -ui -client=0.0.0.0 -node=node4 -retry-join=node1 -retry-join=node2 -retry-join=node3
-    ports: ["8500:8500", "8600:8600/tcp", "8600:8600/udp"]
+    ports: ["127.0.0.1:8500:8500", "127.0.0.1:8600:8600/tcp", "127.0.0.1:8600:8600/udp"]
     volumes: ["node4:/consul/data"]
 
 volumes:

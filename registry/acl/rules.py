@@ -6,7 +6,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from registry.characters import fold
 from registry.enums import OpenEnum, Resource, is_one_of
-from registry.errors import HclError, InvalidRules, UnreadableRules
+from registry.errors import HclError, InvalidRules, UnreadableRules, closest_name, did_you_mean
 from registry.values.sizes import limits
 from registry.values.text.hcl import HclReader, quote_hcl
 from registry.values.text.quote import quote
@@ -107,6 +107,32 @@ def rules_error(text: str, policy: str = "") -> str | None:
     except InvalidRules as error:
         return str(error)
     return None
+
+
+def unknown_word_error(text: str) -> str | None:
+    """Return a message about the first word that `parse_rules` would ignore, or None.
+
+    A misspelled word in a `deny` rule denies nothing, so new rules must have none. A text that
+    does not parse gives None, because `rules_error` reports it.
+    """
+    if rules_error(text):
+        return None
+    blocks = (*NAMED, *IGNORED_BLOCKS)
+    words = [*UNNAMED, *blocks, *(f"{each}_prefix" for each in blocks)]
+    for spelling, value in read_document(text).items():
+        if (word := fold(spelling)) not in words:
+            return _unknown(spelling, words)
+        if is_one_of(resource := word.removesuffix("_prefix"), NAMED):
+            known = ["policy", "sentinel", *ATTRIBUTES.get(resource, ())[:1]]
+            for _, body in named_blocks(word, value):
+                if unknown := [each for each in body if fold(each) not in known]:
+                    return _unknown(unknown[0], known)
+    return None
+
+
+def _unknown(word: str, known: list[str]) -> str:
+    shown = word[:100]
+    return f"unknown word {quote(shown)}{did_you_mean(closest_name(shown, known))}"
 
 
 def named_blocks(word: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:

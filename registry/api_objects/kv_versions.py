@@ -7,7 +7,8 @@ class KeyVersionObject(ApiObject, frozen=True):
     """One version of a key: a write or a deletion.
 
     `Time` is null for a write from before versions were recorded. `Value` is null for a deletion
-    and an erased value. `Author` needs acl read, except for the token's own writes.
+    and an erased value. It is also null, and `Hidden` is true, for an earlier value of a key that
+    the token may not write. `Author` needs acl read, except for the token's own writes.
     """
 
     key: str
@@ -20,6 +21,7 @@ class KeyVersionObject(ApiObject, frozen=True):
     session: str
     author: AuthorObject | None
     reason: str
+    hidden: bool = False
 
 
 class KeyHistoryObject(ApiObject, frozen=True):
@@ -51,7 +53,7 @@ class LeftKeyObject(ApiObject, frozen=True):
 
 
 class KeyRollbackObject(ApiObject, frozen=True):
-    """The result of a rollback. `Left` has the keys that `partial` has skipped.
+    """The result of a rollback. `Left` has the keys of locks, and those that `partial` has skipped.
 
     `Done` is false for a dry run.
     """

@@ -4,6 +4,9 @@ import msgspec
 
 #: The header with which an agent confirms `?expand`. Version 0.11 ignores that parameter.
 EXPANDED_HEADER = "X-Registry-Expanded"
+
+#: Begins the last line of the format `env`, if that format leaves variables out.
+LEFT_OUT = "# left out"
 #: The most names of variables in each list of a report, and the most characters of each.
 NAMES_MAX, NAME_CHARACTERS_MAX = 5, 128
 

@@ -21,9 +21,7 @@ from registry.cli.command import fails_as
 from registry.client import ApiError, Client, Response, key_path
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.programs.guardian import now
-
-LOCK_FLAGS = 3304740253564472344
-SEMAPHORE_FLAGS = 16210313421097356768
+from registry.values.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 
 #: The longest wait of one blocking read.
 WAIT_SECONDS = 15.0

@@ -16,9 +16,20 @@ STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 _CONTROL = re.compile(r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
-def _harmless(text: str) -> str:
+#: A value has no colors of ours.
+_CONTROL_IN_VALUE = re.compile(r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+#: All that can end a line, move the cursor, or change the direction of a text.
+_CONTROL_IN_LINE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+
+
+def _harmless(text: str, control: re.Pattern[str] = _CONTROL) -> str:
     """Escape control characters, so that other users' names and values cannot drive a terminal."""
-    return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
+    return control.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
+
+
+def one_line(text: str) -> str:
+    """Escape a name or a description, so that it cannot forge a line of a list, even in a pipe."""
+    return _CONTROL_IN_LINE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
 
 
 class _Terminal(io.TextIOWrapper):
@@ -90,14 +101,15 @@ def say_outline(text: str) -> None:
     say_now(f"==> {text}")
 
 
-def say_bytes(data: bytes) -> None:
-    """Print a value, unchanged except on a terminal, followed by a line end."""
+def say_bytes(data: bytes, end: bytes = b"\n") -> None:
+    """Print a value, unchanged except on a terminal, followed by `end`."""
     sys.stdout.flush()
     if sys.stdout.isatty():
-        data = _harmless(data.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
+        text = _harmless(data.decode("utf-8", "surrogateescape"), _CONTROL_IN_VALUE)
+        data = text.encode("utf-8", "surrogateescape")
     sys.stdout.buffer.write(data)
     # If the write above was silently cut short, this second write raises the error.
-    sys.stdout.buffer.write(b"\n")
+    sys.stdout.buffer.write(end)
     sys.stdout.buffer.flush()
 
 
@@ -114,8 +126,15 @@ def warn(text: str) -> None:
     print(text, file=sys.stderr)
 
 
+def say_aside(text: str) -> None:
+    """Print a remark on standard error, without the color of a warning."""
+    text = _harmless(text, _CONTROL_IN_VALUE) if sys.stderr.isatty() else text
+    print(text, file=sys.stderr, flush=True)
+
+
 def table(rows: Sequence[Sequence[str]], *, gap: int = 2) -> str:
-    """Format rows as aligned columns, without spaces at line ends."""
+    """Format rows as aligned columns, without spaces at line ends. Each row takes one line."""
+    rows = [list(map(one_line, row)) for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join(
         (" " * gap)

@@ -139,6 +139,8 @@ class Client:
         self.settings = settings or Settings()
         self._connector = Connector(self.settings)
         self.url = self._connector.url
+        #: The agent's URL, or the path of its Unix socket.
+        self.place = self._connector.place
 
     def get(self, path: str, parameters: Mapping[str, Any] | None = None, **more: Any) -> Response:
         return self.request("GET", path, parameters, **more)
@@ -192,7 +194,7 @@ class Client:
             time.sleep(pause_s)
         if response.status not in accept:
             status, text = response.status, response.text
-            is_lost = is_write(method, target) and not is_refusal(status, text, received)
+            is_lost = is_write(method, target) and not is_refusal(status, received)
             raise ApiError(status, text, headers=received, lost_write=path if is_lost else "")
         if self._on_incomplete is not None and response.incomplete:
             self._on_incomplete(response.incomplete)

@@ -75,6 +75,8 @@ class Connector:
     def __init__(self, settings: Settings) -> None:
         address = settings.address or environment("HTTP_ADDR") or DEFAULT_ADDRESS
         self.url, self._unix = _parse_address(address)
+        #: Like `url`, but it also tells one Unix socket from another.
+        self.place = self._unix or self.url
         self._prefix = urlsplit(self.url).path
         self._settings = settings
         self._headers = _fixed_headers(settings)

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from urllib.parse import parse_qs
 
+from registry.errors import OutcomeUnknown
+
 #: Ends the text of an error if a write was sent, and was not refused.
 MAYBE_DONE = "the change may have been made"
 
@@ -28,9 +30,9 @@ def is_write(method: str, target: str) -> bool:
     return "dry-run" not in parse_qs(target.partition("?")[2], keep_blank_values=True)
 
 
-def is_refusal(status: int, text: str, headers: Mapping[str, str]) -> bool:
+def is_refusal(status: int, headers: Mapping[str, str]) -> bool:
     """Whether an error response shows that a write had no effect."""
     if status < 500:
         return True
     is_from_proxy = status > 501 and _AGENTS_HEADER not in headers
-    return not (is_from_proxy or "outcome unknown" in text or text.startswith("internal error"))
+    return not (is_from_proxy or headers.get("x-registry-error") == OutcomeUnknown.CODE)

@@ -513,6 +513,14 @@
           stdout: []
           stderr: ['Error! Nothing was deleted: no policy has this ID; see `PROGRAM acl policy list`']
 
+- what: New ACL rules with an unknown word are refused
+  why: A misspelled `deny` rule would deny nothing
+  cases:
+    ar-unknown:
+      1:
+        save: {}
+        expect: {status: 400, text: 'Invalid ACL rules: unknown word "nope"; did you mean node?'}
+
 - what: The flag `-token` beats `CONSUL_HTTP_TOKEN_FILE`
   why: A flag beats a variable, as in today's Consul
   cases:

@@ -60,7 +60,9 @@ def lose_all_disks(hosts: Installation) -> None:
 
 def test_a_new_cluster_keeps_its_log_in_postgres(hosts: Installation, db: Host) -> None:
     sql(db, recipe("postgres-tables").text)
-    settings = recipe("postgres").replacing("PASSWORD@db.example", "s3cret@db")
+    settings = recipe("postgres").replacing(
+        "PASSWORD@db.example/registry?sslmode=verify-full", "s3cret@db/registry?sslmode=prefer"
+    )
     lose_all_disks(hosts)
     for server in hosts.servers:
         server.write("/etc/registry.d/postgres.json", settings.text, "600", "registry")

@@ -6,6 +6,7 @@ from typing import Unpack, overload
 
 from .client import Registry
 from .config import Config
+from .last_good import OnDisk
 from .services import Service, ServiceOptions
 from .signals import is_under_server
 
@@ -24,7 +25,7 @@ class Lifespan[T]:
         *,
         into: type[T],
         profile: str | Sequence[str] = ...,
-        on_disk: bool = ...,
+        on_disk: OnDisk = ...,
         client: Callable[[], Registry] = ...,
         **options: Unpack[ServiceOptions],
     ) -> None: ...
@@ -44,7 +45,7 @@ class Lifespan[T]:
         *,
         into: type[T] | None = None,
         profile: str | Sequence[str] = (),
-        on_disk: bool = True,
+        on_disk: OnDisk = True,
         client: Callable[[], Registry] = Registry,
         **options: Unpack[ServiceOptions],
     ) -> None:

@@ -8,12 +8,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypedDict, Unpack, overload
 
-from .config import Config, Follower, Source, Wanted, last_good_of, start_following
+from .config import Config, Follower, Source, Wanted, copy_identity, start_following
 from .connection import Connection
 from .discovery import Catalog, Discovery, Query
 from .environment import VALUES_FILE
 from .errors import crash_name
 from .keys import Keys
+from .last_good import LastGood, OnDisk
 from .locks import DEFAULT_TTL, Contender, Lock, cancelled_when_lost
 from .portal import BlockFailed
 from .services import Registration, Service, ServiceOptions
@@ -31,6 +32,7 @@ class ClientOptions(TypedDict, total=False):
     token: str
     timeout: Duration
     cache_dir: str | os.PathLike[str] | None
+    cache_any_agent: bool
 
 
 class ConfigOptions(TypedDict, total=False):
@@ -38,7 +40,7 @@ class ConfigOptions(TypedDict, total=False):
 
     profile: str | Sequence[str]
     instance: str
-    on_disk: bool
+    on_disk: OnDisk
 
 
 class Registry:
@@ -46,7 +48,8 @@ class Registry:
 
     `address` and `token` default to the environment variables. A call retries for `timeout` while
     the agent is unreachable or has no leader. The last good configurations are saved in
-    `cache_dir`.
+    `cache_dir`. A saved copy counts only for the address that it came from, unless
+    `cache_any_agent` is set, as for a pod that moves between the nodes of one cluster.
 
     If `REGISTRY_VALUES_FILE` is set, the client uses no agent: `config` reads that file, `service`
     registers nothing, and all other calls raise `Unavailable` at once.
@@ -59,15 +62,17 @@ class Registry:
         token: str = "",
         timeout: Duration = "30s",
         cache_dir: str | os.PathLike[str] | None = None,
+        cache_any_agent: bool = False,
     ) -> None:
         self._connection = Connection(address, token, seconds(timeout))
         self._cache_dir = Path(cache_dir) if cache_dir else None
+        self._cache_any_agent = cache_any_agent
         self._tasks = Tasks()
         self._turns = Turns()
         self._catalog = Catalog(self._connection, self._tasks)
         self._instances: dict[str, str] = {}  # the id of our own instance, by application
         self._expected: set[str] = set()  # ids of instances that are not registered yet
-        self._followers: dict[tuple[Wanted, type[Any], bool], Follower[Any]] = {}
+        self._followers: dict[tuple[Wanted, type[Any], OnDisk], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # registrations with a `check` function
         self._from_file: dict[type[Any], Config[Any]] = {}
         self.kv = Keys(self._connection)
@@ -182,14 +187,18 @@ class Registry:
         into: type[Any] = dict,
         profile: str | Sequence[str] = (),
         instance: str = "",
-        on_disk: bool = True,
+        on_disk: OnDisk = True,
     ) -> Config[Any]:
         """Return the configuration of an application, which stays current until the client closes.
 
         Later profiles override earlier ones. `instance` is by default the id of this client's
         service with the name `app`. Raises `Refused`; and `Unavailable` or `ConfigRejected` if
         no earlier configuration is on disk. The same arguments return the same object.
+
+        A configuration with secrets is saved only with `on_disk="secrets"`. False saves nothing.
         """
+        if on_disk not in (True, False, "secrets"):
+            raise ValueError('on_disk must be True, False or "secrets"')
         if self._connection.values_file:
             config = self._from_file.get(into) or await config_from_file(self._connection, into)
             return self._from_file.setdefault(into, config)
@@ -201,9 +210,16 @@ class Registry:
                 self._followers[key] = await self._follow(*key)
         return self._followers[key].config
 
-    async def _follow[T](self, wanted: Wanted, into: type[T], on_disk: bool) -> Follower[T]:
-        file = last_good_of(self._cache_dir, wanted, into) if on_disk else None
-        source = Source(self._connection, wanted, into, file)
+    async def _follow[T](self, wanted: Wanted, into: type[T], on_disk: OnDisk) -> Follower[T]:
+        file = LastGood(
+            self._cache_dir,
+            wanted.app,
+            copy_identity(wanted, into),
+            self._connection.place,
+            any_agent=self._cache_any_agent,
+            keeps_secrets=on_disk == "secrets",
+        )
+        source = Source(self._connection, wanted, into, file if on_disk else None)
         reports = wanted.instance not in self._expected
         follower = await start_following(source, self._tasks, self._check_services, reports=reports)
         # The service may have been registered during the first read.

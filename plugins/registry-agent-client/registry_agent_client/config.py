@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
@@ -178,13 +177,12 @@ class Source[T]:
             await self.connection.send("PUT", f"{self.path}/running", body=body)
 
 
-def last_good_of[T](directory: Path | None, wanted: Wanted, into: type[T]) -> LastGood:
-    """Return the cache file for the last good version of a configuration.
+def copy_identity[T](wanted: Wanted, into: type[T]) -> list[str]:
+    """Return what names the saved copy of a configuration, besides its application.
 
-    The file name does not depend on the instance's id or the agent's address, because both change
-    when a container is replaced.
+    It omits the instance's id, which changes when a container is replaced.
     """
-    return LastGood(directory, wanted.app, [",".join(wanted.profiles), name_of(into)])
+    return [",".join(wanted.profiles), name_of(into)]
 
 
 def _release_of(response: httpx.Response) -> int | None:
@@ -198,7 +196,10 @@ def _document_of(response: httpx.Response) -> Document:
         raise ConfigRejected(str(status_error(response)))
     number = _release_of(response)
     digest = response.headers.get("x-registry-digest", "")
-    return Document(response.content, number, "x-registry-canary" in response.headers, digest)
+    is_canary = "x-registry-canary" in response.headers
+    return Document(
+        response.content, number, is_canary, digest, "x-registry-secrets" in response.headers
+    )
 
 
 async def start_following[T](

@@ -53,6 +53,8 @@ class Connection:
         self.address = address or environment.variable("HTTP_ADDR") or environment.DEFAULT_ADDRESS
         self.timeout_s = timeout_s
         self._url, self._unix_socket = environment.parse_address(self.address)
+        #: The agent's address in one spelling, without credentials.
+        self.place = self._unix_socket or self._url
         self.credentials = environment.Credentials(token, reads_file=not self.values_file)
         self._scope = environment.scope()
         self._extensions = {"sni_hostname": environment.variable("TLS_SERVER_NAME") or None}
@@ -214,8 +216,7 @@ def _unanswered(method: str, text: str) -> Unavailable:
 def _is_lost(response: httpx.Response) -> bool:
     """Whether an error comes from a proxy, or from an agent that has itself lost the answer."""
     is_from_proxy = response.status_code > 501 and _AGENTS_HEADER not in response.headers
-    is_admitted = "outcome unknown" in response.text or response.text.startswith("internal error")
-    return is_from_proxy or (response.status_code >= 500 and is_admitted)
+    return is_from_proxy or response.headers.get("x-registry-error") == "outcome-unknown"
 
 
 def _asked_pause_s(error: RegistryError) -> float:

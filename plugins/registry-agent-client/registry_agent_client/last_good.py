@@ -9,11 +9,15 @@ import tempfile
 import zlib
 from functools import partial
 from pathlib import Path
+from typing import Literal
 from urllib.parse import quote
 
 import msgspec
 
 from .tasks import logger
+
+#: Whether to save a configuration. True saves it unless it has secrets; "secrets" also then.
+OnDisk = bool | Literal["secrets"]
 
 #: The room for a `SharedDocument`. Only the part that is written takes memory.
 SHARED_BYTES_MAX = 16 * 2**20
@@ -28,6 +32,11 @@ class Document(msgspec.Struct, frozen=True):
     release: int | None
     is_canary: bool = False
     digest: str = ""
+    has_secrets: bool = False
+
+
+class _Saved(Document, frozen=True):
+    agent: str = ""  # the address that the document came from; a copy of version 0.14 has none
 
 
 class SharedDocument:
@@ -57,11 +66,25 @@ class LastGood:
     """The cache file of one configuration. Its methods block, and log errors instead of raising.
 
     `directory` may be None for the default. The file name is derived from `app` and `identity`,
-    which holds the profiles and the name of the target type.
+    which holds the profiles and the name of the target type. A copy counts only for the address
+    `agent`, unless `any_agent` is set, because another agent may belong to another cluster.
     """
 
-    def __init__(self, directory: Path | None, app: str, identity: object) -> None:
+    def __init__(
+        self,
+        directory: Path | None,
+        app: str,
+        identity: object,
+        agent: str,
+        *,
+        any_agent: bool,
+        keeps_secrets: bool,
+    ) -> None:
         self._path = partial(cache_path, directory, app, identity, ".json")
+        self._agent = agent
+        self._any_agent = any_agent
+        self._keeps_secrets = keeps_secrets
+        self._has_told = False
 
     def load(self) -> Document | None:
         try:
@@ -71,18 +94,34 @@ class LastGood:
                     facts.st_uid != os.geteuid() or facts.st_mode & 0o022
                 ):
                     raise PermissionError(f"another user may have written {file.name}")
-                return msgspec.json.decode(file.read(), type=Document)
+                content = file.read()
+            agent = msgspec.json.decode(content, type=_Saved).agent
         except FileNotFoundError:
             return None
         except (OSError, RuntimeError, msgspec.DecodeError) as error:
             logger.warning("cannot use the configuration on disk: %s", error)
             return None
+        if agent not in ("", self._agent) and not self._any_agent:
+            text = "the configuration on disk is from %s; only cache_any_agent=True would use it"
+            logger.warning(text, agent)
+            return None
+        return msgspec.json.decode(content, type=Document)
 
     def save(self, document: Document) -> None:
         try:
-            _replace(self._path(), msgspec.json.encode(document))
+            if document.has_secrets and not self._keeps_secrets:
+                self._leave_out()
+            else:
+                saved = _Saved(**msgspec.structs.asdict(document), agent=self._agent)
+                _replace(self._path(), msgspec.json.encode(saved))
         except (OSError, RuntimeError) as error:
             logger.warning("cannot save the configuration; set REGISTRY_CACHE_DIR: %s", error)
+
+    def _leave_out(self) -> None:
+        if not self._has_told:
+            self._has_told = True
+            logger.warning('the configuration has secrets, so only on_disk="secrets" would save it')
+        self._path().unlink(missing_ok=True)  # the older copy is now outdated
 
 
 def cache_path(directory: Path | None, name: str, identity: object, suffix: str) -> Path:

@@ -1,6 +1,7 @@
 """The configuration: changes, rejections, the file on disk, and reports."""
 
 import asyncio
+import base64
 import os
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from registry_agent_client import (
 from registry_agent_client.conversion import convert
 
 from registry.client import Client
+from registry.testing.agent_thread import agent_thread
 from support.network.cable import Cable
 from support.timing.waiting import until
 
@@ -97,7 +99,10 @@ async def test_it_starts_from_a_private_file(
 
     cable.cut()
     assert (await start()).value == Settings(1)
-    async with Registry("127.0.0.1:1") as new_container:
+    async with Registry("127.0.0.1:1", timeout=0) as of_another_cluster:
+        with pytest.raises(Unavailable):
+            await of_another_cluster.config(name, into=Settings)
+    async with Registry("127.0.0.1:1", cache_any_agent=True) as new_container:
         moved = await new_container.config(name, into=Settings, instance="on-another-host")
         assert moved.value == Settings(1)
     with pytest.raises(Unavailable):
@@ -403,3 +408,38 @@ async def test_a_profile_that_selects_nothing_is_logged_once(
     set_port(agent, name, "3", prod="2")
     await until(lambda: settings.value == Settings(3))
     assert caplog.text.count('"prd" selects no file and no value; did you mean prod?') == 1
+
+
+@pytest.fixture
+def guarded(tmp_path):
+    (key_file := tmp_path / "secrets.keys").write_text(base64.b64encode(bytes(32)).decode())
+    key_file.chmod(0o600)
+    acl = {"enabled": True, "tokens": {"master": "root"}}
+    with agent_thread(config={"acl": acl, "secrets": {"key_file": str(key_file)}}) as running:
+        yield Client(running.client.settings._replace(token="root"))
+
+
+async def test_secrets_are_saved_only_on_request(guarded, name, tmp_path):
+    async def saved_after(**options):
+        async with Registry(guarded.settings.address, token="root") as registry:
+            await registry.config(name, **options)
+        return len(list((tmp_path / "cache").glob("*.json")))
+
+    set_port(guarded, name, "1")
+    assert await saved_after() == 1
+    apply(guarded, Set=[{"Application": name, "Name": "password", "Value": "x", "Secret": True}])
+    assert await saved_after() == 0
+    assert await saved_after(on_disk="secrets") == 1
+    with pytest.raises(ValueError, match="on_disk must be"):
+        await saved_after(on_disk="off")
+
+
+async def test_a_copy_of_0_14_counts_for_any_agent(agent, name, tmp_path):
+    set_port(agent, name, "1")
+    async with Registry(agent.settings.address) as registry:
+        await registry.config(name)
+    (file,) = (tmp_path / "cache").glob("*.json")
+    saved = msgspec.json.decode(file.read_bytes())
+    file.write_bytes(msgspec.json.encode({each: saved[each] for each in ("body", "release")}))
+    async with Registry("127.0.0.1:1", timeout=0) as registry:
+        assert (await registry.config(name)).value == {"port": 1}

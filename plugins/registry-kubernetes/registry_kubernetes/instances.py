@@ -3,7 +3,7 @@
 The work for a changed slice depends on that slice only, not on the size of its Service.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -13,6 +13,7 @@ from lightkube.resources.discovery_v1 import EndpointSlice
 
 from registry.plugin_api import CRITICAL, PASSING, Service, ServicePort, Weights
 
+from .names import Choice, Names
 from .settings import Settings
 from .templates import Template, read_template
 
@@ -43,8 +44,9 @@ class _Slice(NamedTuple):
 class Instances:
     """The instances that the catalog should have. `set_…` with None removes an object."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, kept: Iterable[Choice] = ()) -> None:
         self._settings = settings
+        self.names = Names(settings, kept)
         self._templates: dict[Key, Template | None] = {}
         self._slices: dict[Key, _Slice] = {}
         self._slices_of_service: dict[Key, set[Key]] = {}
@@ -64,7 +66,10 @@ class Instances:
 
     def set_service(self, key: Key, service: core_v1.Service | None) -> list[str]:
         """Add, update or remove a Service. Returns warnings, such as for invalid annotations."""
-        template, warnings = read_template(service, self._settings) if service else (None, [])
+        self.names.forget(*key)
+        template, warnings = (
+            read_template(service, self._settings, self.names) if service else (None, [])
+        )
         before = self._templates.pop(key, None)
         if template:
             self._templates[key] = template

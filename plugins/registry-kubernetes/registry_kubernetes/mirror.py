@@ -22,8 +22,9 @@ from registry.hooks import PluginContext
 from registry.plugin_api import Backoff, Check, Node, Service, as_registered, task_group
 
 from .instances import Instance, Instances, Key
+from .names import NAMESPACE_KEY, Choice, kept_choices
 from .settings import ALL_NAMESPACES, Settings
-from .templates import NAMESPACE_KEY, OWNER, SOURCE
+from .templates import OWNER, SOURCE
 from .watching import Watcher
 
 #: The maximum number of concurrent catalog writes. Concurrent writes can share a log commit.
@@ -38,13 +39,14 @@ class Mirror:
     A new leader or new settings get a new `Mirror`.
     """
 
-    def __init__(self, context: PluginContext[Settings]) -> None:
+    def __init__(self, context: PluginContext[Settings], kept: set[Choice]) -> None:
         settings = context.settings
         self._context = context
         self._api = context.api
         # No client uses the node's address, because each instance has its own.
         self._node = Node(node=settings.node, address="127.0.0.1", meta=SOURCE | OWNER)
-        self._wanted = Instances(settings)
+        self._wanted = Instances(settings, kept)
+        self.names = self._wanted.names
         self._registered: dict[str, Instance] = {}
         self._foreign_ids: set[str] = set()
         self._sources = {
@@ -221,6 +223,18 @@ class Mirror:
                         group.create_task(catalog.deregister(node.node, service_id=each))
             if len(own) == len(services):
                 await catalog.deregister(node.node)
+
+
+async def start_mirror(context: PluginContext[Settings]) -> Mirror:
+    """Return a mirror that knows the names which are already in the catalog."""
+    failures = 0
+    while True:
+        try:
+            services = await context.api.catalog.node_services(context.settings.node)
+            return Mirror(context, await kept_choices(context, filter(_is_own, services)))
+        except Unavailable:
+            failures += 1
+            await asyncio.sleep(Backoff(0.1, 1.0).pause_s(failures, random.Random()))
 
 
 def _is_own(record: Node | Service) -> bool:

@@ -20,7 +20,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     default_sync: bool = True
     service_name: str = "{name}-{namespace}"
-    allow_name_annotation: bool = True
+    #: Unset, only the names that are already mirrored stay; see `names.py`.
+    allow_name_annotation: bool | None = None
     ip_families: Annotated[tuple[Literal["IPv4", "IPv6"], ...], _NOT_EMPTY] = ("IPv4", "IPv6")
     node: Annotated[str, _NOT_EMPTY] = "kubernetes"
     kubeconfig: str = ""

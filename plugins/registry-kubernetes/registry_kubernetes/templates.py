@@ -1,6 +1,7 @@
 """Decides whether a Service is mirrored, and reads what its instances have in common."""
 
 import re
+from collections.abc import Callable
 
 import msgspec
 from lightkube.models.core_v1 import ServiceSpec
@@ -8,12 +9,12 @@ from lightkube.resources.core_v1 import Service
 
 from registry.plugin_api import PORT_MAX, SERVERS_SERVICE_ID, WEIGHT_MAX, metadata_error
 
+from .names import NAMESPACE_KEY, Choice, Names
 from .settings import NAME, Settings
 
 #: The metadata by which the plugin recognizes its node and its instances.
 OWNER = {"mirrored-by": "registry-kubernetes"}
 SOURCE = {"external-source": "kubernetes"}
-NAMESPACE_KEY = "external-k8s-ns"
 
 _PREFIX = "consul.hashicorp.com/service-"
 _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
@@ -29,7 +30,9 @@ class Template(msgspec.Struct, frozen=True):
     weight: int
 
 
-def read_template(service: Service, settings: Settings) -> tuple[Template | None, list[str]]:
+def read_template(
+    service: Service, settings: Settings, names: Names
+) -> tuple[Template | None, list[str]]:
     """Return a Service's template (None if it is not mirrored), and a list of warnings."""
     metadata = service.metadata
     assert metadata is not None, "the API server names each Service"
@@ -42,18 +45,19 @@ def read_template(service: Service, settings: Settings) -> tuple[Template | None
     annotations = _Annotations(metadata.annotations or {})
     if not annotations.sync(settings.default_sync) or spec.type == "ExternalName":
         return None, annotations.warnings
-    name = annotations.name(settings.allow_name_annotation)
-    name = name or settings.name_of(namespace, metadata.name or "")
+    own_name = metadata.name or ""
+
+    def allows(key: str, value: str) -> bool:
+        return names.allows(Choice(namespace, own_name, key, value))
+
+    name = annotations.name(settings.name_of(namespace, own_name), allows)
     if name.lower() == SERVERS_SERVICE_ID:
         return None, [f"it is not mirrored, because the name {name} belongs to the servers"]
     template = Template(
         name=name,
         port=annotations.port([port.name or "" for port in spec.ports or ()]),
         tags=tuple(dict.fromkeys(["k8s", *annotations.tags()])),
-        meta=annotations.meta(settings.allow_name_annotation)
-        | SOURCE
-        | OWNER
-        | {NAMESPACE_KEY: namespace},
+        meta=annotations.meta(allows) | SOURCE | OWNER | {NAMESPACE_KEY: namespace},
         weight=annotations.weight(),
     )
     return template, annotations.warnings
@@ -76,14 +80,15 @@ class _Annotations:
             self._ignore("sync", "it must be true or false")
         return _BOOLEANS.get(text, default)
 
-    def name(self, is_allowed: bool) -> str:
-        if not is_allowed:
-            self._ignore("name", "allow_name_annotation is false")
-        elif NAME.fullmatch(name := self._given.get("name", "")):
+    def name(self, default: str, allows: Callable[[str, str], bool]) -> str:
+        name = self._given.get("name", default)
+        if not NAME.fullmatch(name):
+            self._ignore("name", "it may have only letters, digits, - and _")
+        elif name == default or allows("name", name):
             return name
         else:
-            self._ignore("name", "it may have only letters, digits, - and _")
-        return ""
+            self._ignore("name", "it needs allow_name_annotation")
+        return default
 
     def port(self, names: list[str]) -> str | int | None:
         if (text := self._given.get("port")) in names:
@@ -97,13 +102,15 @@ class _Annotations:
         parts = re.split(r"(?<!\\),", self._given.get("tags", ""))
         return [part.strip().replace("\\,", ",") for part in parts if part.strip()]
 
-    def meta(self, allows_names: bool) -> dict[str, str]:
+    def meta(self, allows: Callable[[str, str], bool]) -> dict[str, str]:
         pairs: dict[str, str] = {}
         for key, value in self._given.items():
             if key.startswith("meta-"):
                 pair = {key.removeprefix("meta-"): value}
-                if key.startswith("meta-eureka-") and not allows_names:
-                    self._ignore(key, "it can name another service; allow_name_annotation is false")
+                if key.startswith("meta-eureka-") and not allows(key, value):
+                    self._ignore(
+                        key, "it can name another service, so it needs allow_name_annotation"
+                    )
                 elif error := metadata_error(pair):
                     self._ignore(key, error)
                 else:

@@ -311,7 +311,7 @@ def test_slices_ports_families_and_namespaces(
     shop.set_slice("c", {"fd00::1": True})
     shop.set_slice("empty", {})
     other.set_slice("a", {"10.0.0.1": False})
-    agent.configure(namespaces=["*"], kubeconfig=str(kubeconfig))
+    agent.configure(namespaces=["*"], kubeconfig=str(kubeconfig), allow_name_annotation=True)
     expect(lambda: agent.addresses(shop.web), {"10.0.0.1", "10.0.0.2"})
     expect(lambda: agent.addresses(shop.web, "AAAA"), {"fd00::1"})
     expect(lambda: agent.health(other.web), {"10.0.0.1": "critical"})
@@ -506,3 +506,33 @@ def test_a_bad_kubeconfig_is_reported_without_its_content(
     assert "s3cret" not in caplog.text
     expect(lambda: "cannot watch Kubernetes" in str(agent.get("operator/findings")), True)
     assert "s3cret" not in str(agent.get("operator/findings"))
+
+
+def test_without_the_setting_only_mirrored_names_stay(kube, agent, kubeconfig):
+    shop, sandbox = Namespace(kube), Namespace(kube)
+    settings = {"namespaces": [shop.name, sandbox.name], "kubeconfig": str(kubeconfig)}
+    shop.annotate("name", "payments")
+    shop.set_slice("a", {"10.0.0.1": True})
+    agent.configure(**settings, allow_name_annotation=True)  # as the default was
+    expect(lambda: set(agent.health("payments")), {"10.0.0.1"})
+
+    def notes():
+        return str(agent.get("operator/findings"))
+
+    agent.configure(**settings)
+    expect(lambda: f"annotations: {shop.name}/web (payments)" in notes(), True)
+    sandbox.annotate("name", "payments")
+    sandbox.set_slice("a", {"10.0.0.2": True})
+    expect(lambda: f"ignored: {sandbox.name}/web (payments)" in notes(), True)
+    expect(lambda: set(agent.health(sandbox.web)), {"10.0.0.2"})
+    assert set(agent.health("payments")) == {"10.0.0.1"}
+
+    shop.delete_slice("a")  # the name also outlasts a time without endpoints, and a new mirror
+    expect(lambda: agent.health("payments"), {})
+    agent.configure(**settings, service_name="k8s-{name}-{namespace}")
+    expect(lambda: set(agent.health(f"k8s-{sandbox.web}")), {"10.0.0.2"})
+    shop.set_slice("b", {"10.0.0.3": True})
+    expect(lambda: set(agent.health("payments")), {"10.0.0.3"})
+
+    agent.configure(**settings, allow_name_annotation=False)
+    expect(lambda: set(agent.health(shop.web)), {"10.0.0.3"})

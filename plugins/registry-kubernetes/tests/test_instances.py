@@ -54,9 +54,10 @@ def only(instances: Instances) -> Any:
     [
         (service(), {}, "web-shop"),
         (service(), {"service_name": "k8s-{name}"}, "k8s-web"),
-        (service(name="cart"), {}, "cart"),
+        (service(name="cart"), {}, "web-shop"),
+        (service(name="cart"), {"allow_name_annotation": True}, "cart"),
         (service(name="cart"), {"allow_name_annotation": False}, "web-shop"),
-        (service(name="Consul"), {}, None),
+        (service(name="Consul"), {"allow_name_annotation": True}, None),
         (service(sync="false"), {}, None),
         (service(), {"default_sync": False}, None),
         (service(sync="True"), {"default_sync": False}, "web-shop"),

@@ -187,15 +187,25 @@ def about_commit(context: PluginContext, entry: TimelineEntry) -> Message:
     return msgspec.structs.replace(message, time_ms=entry.time_ms, application=entry.application)
 
 
+def as_plain_line(text: str) -> str:
+    """Make a text safe for a chat. It has names and reasons, which other users have written.
+
+    It becomes one line. A zero-width space keeps `@all` and `<!here>` from notifying a channel, and
+    `[text](url)` and `<url|text>` from disguising a link.
+    """
+    line = "".join(
+        each if each.isprintable() else ascii(each)[1:-1] for each in " ".join(text.split())
+    )
+    return re.sub(r"(?<=[<@])|(?<=\])(?=[(\[])", "\u200b", line)
+
+
 def _message(context: PluginContext, event: Event, text: str) -> Message:
-    # A zero-width space keeps "@all" or "<!here>" in a name from notifying a whole channel.
-    harmless = re.sub("(?<=[<@])", "\u200b", text)
     return Message(
         id=str(uuid.uuid4()),
         time_ms=int(time.time() * 1000),
         datacenter=context.datacenter,
         event=event,
-        text=f"{context.datacenter}: {harmless}"[:TEXT_MAX],
+        text=f"{context.datacenter}: {as_plain_line(text)}"[:TEXT_MAX],
     )
 
 

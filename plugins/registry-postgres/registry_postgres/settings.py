@@ -82,6 +82,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError("cert_file and key_file must be set together")
         if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", self.schema):
             raise ValueError("schema must be a name of lower-case letters, digits and underscores")
+        url = parse_url(self.url)
+        is_local = all(each.host.startswith("/") for each in url.hosts)
+        if not (url.sslmode or self.ca_file or self.cert_file or is_local):
+            raise ValueError(
+                "url must say how the password is protected: add ?sslmode=verify-full, or set "
+                "ca_file; for a database without TLS, add ?sslmode=disable"
+            )
 
     @property
     def sslmode(self) -> str:

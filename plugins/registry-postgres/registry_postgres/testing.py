@@ -43,7 +43,7 @@ def missing_pgbouncer() -> str:
 def url_of(*servers: LocalPostgres | LocalPgBouncer, database: str = "postgres") -> str:
     """A URL that lists several hosts with the same password."""
     hosts = ",".join(f"127.0.0.1:{each.port}" for each in servers)
-    return f"postgresql://registry:{servers[0].password}@{hosts}/{database}"
+    return f"postgresql://registry:{servers[0].password}@{hosts}/{database}?sslmode=prefer"
 
 
 class LocalPostgres:

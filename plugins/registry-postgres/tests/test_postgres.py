@@ -503,7 +503,7 @@ async def test_tls(opened: Open, tmp_path: Path) -> None:
         url = f"postgresql://certified@127.0.0.1:{server.port}/postgres"
         files = server.data_dir
         with pytest.raises(RegistryError, match="rejected SSL"):
-            await opened(url=f"{server.url}?sslmode=verify-full").read(1)
+            await opened(url=server.url.replace("=prefer", "=verify-full")).read(1)
         serve_tls(server)
         client = {"cert_file": f"{files}/server.crt", "key_file": f"{files}/server.key"}
         secure = partial(opened, url=url, ca_file=f"{files}/ca.crt", **client)
@@ -528,7 +528,7 @@ async def test_the_home_directory_need_not_be_readable(
     with LocalPostgres(tmp_path) as server:
         # Unlike a missing permission, a name that is too long also stops root.
         monkeypatch.setenv("HOME", "/" + "x" * 300)
-        required = f"{server.url}?sslmode=require"
+        required = server.url.replace("=prefer", "=require")
         assert await opened(url=server.url).claim("a", 600) == 1
         with pytest.raises(RegistryError, match="rejected SSL"):
             await opened(url=required).read(1)

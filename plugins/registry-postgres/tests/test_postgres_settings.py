@@ -31,6 +31,9 @@ def test_the_parts_of_a_url() -> None:
         ({"url": f"{URL}?sslmode=yes"}, "sslmode must be"),
         ({"url": f"{URL}?sslmode=verify-ca"}, "needs ca_file"),
         ({"url": f"{URL}?sslmode=disable", "ca_file": "ca"}, "need sslmode verify-full"),
+        ({}, "add .sslmode=verify-full"),
+        ({"url": f"{URL}?sslmode="}, "add .sslmode=verify-full"),
+        ({"url": "postgresql://me:hunter2@%2Frun,127.0.0.1/main"}, "add .sslmode=verify-full"),
         ({"key_file": "key"}, "set together"),
         ({"schema": 'a"; DROP'}, "schema must be"),
     ],
@@ -39,3 +42,15 @@ def test_wrong_settings_are_refused(changes: dict[str, str], reason: str) -> Non
     with pytest.raises(ValueError, match=reason) as caught:
         Settings(**{"url": URL} | changes)
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("changes", "mode"),
+    [
+        ({"url": f"{URL}?sslmode=disable"}, "disable"),
+        ({"ca_file": "ca"}, "verify-full"),
+        ({"url": "postgresql://%2Frun%2Fpostgresql/main"}, "prefer"),
+    ],
+)
+def test_a_chosen_mode_or_a_socket_is_accepted(changes, mode):
+    assert Settings(**{"url": URL} | changes).sslmode == mode

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from registry.agent.files.last_good import lost_settings, stored_versions
 from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
 from registry.agent.files.protections import stored_protections
+from registry.agent.files.rewrites import returns_soon
 from registry.config.error_collector import ErrorCollector
 from registry.config.files import AppliedFiles, ConfigSource, Content, FileFault, placeholder
 from registry.config.flags import AgentFlags
@@ -32,6 +33,9 @@ from registry.plugins import Plugins
 
 #: An emptied file of definitions counts as half written for this long, and then as deleted.
 HALF_WRITTEN_S = 30.0
+
+#: The most readings of the files while a tool keeps deleting and writing them.
+_READINGS_MAX = 20
 
 #: Finds the name of a service in a file that cannot be parsed.
 _NAME = re.compile(r'\bname"?\s*[:=]\s*"([\w.-]+)"', re.IGNORECASE)
@@ -60,8 +64,13 @@ class FileSelection:
         self._flags = flags
         self._plugins = plugins
         formats = file_formats(plugins)
-        errors = ErrorCollector()
-        sources = read_sources(flags, formats, errors)
+        for _ in range(_READINGS_MAX):
+            read_at_s = time.time()
+            errors = ErrorCollector()
+            sources = read_sources(flags, formats, errors)
+            missing = (before.versions.keys() if before else set()) - {it.name for it in sources}
+            if not returns_soon(missing, read_at_s):
+                break
         last_good = before.versions if before else stored_versions(flags, formats, sources)
         #: Whether this is the first start in its data directory, which any faulty file stops.
         self.is_strict = last_good is None

@@ -5,8 +5,10 @@ from contextlib import AbstractAsyncContextManager
 
 from registry.agent.local.check_runs import CheckRuns
 from registry.agent.local.installing import Installer
+from registry.agent.local.maintenance import MAINTENANCE, Absences, maintenance_id
 from registry.agent.local.persistence import (
     Persistence,
+    StoredCheck,
     encode_change,
 )
 from registry.agent.local.preparing import (
@@ -19,6 +21,7 @@ from registry.agent.local.preparing import (
 )
 from registry.agent.local.record_index import RecordIndex
 from registry.agent.records import (
+    FROM_API,
     FROM_FILE,
     UNUSABLE,
     LocalCheck,
@@ -53,6 +56,7 @@ class FileDefinitions:
         self._check_types = check_types
         self._persistence = persistence
         self._lock = lock
+        self._absences = Absences(records.clock)
 
     async def apply(
         self,
@@ -70,7 +74,8 @@ class FileDefinitions:
         Unchanged definitions are not touched: their checks keep running and keep their state. A
         changed check keeps its state until its next run. Records that no file defines any more are
         removed. Registrations over HTTP stay, unless a file now defines the same id.
-        `placeholder_checks` are always critical, and replace the checks with their ids.
+        `placeholder_checks` are always critical, and replace the checks with their ids. A service
+        in maintenance that leaves the files and returns soon is still in maintenance.
 
         Raises `ConfigError` if a definition is invalid; then nothing has changed.
         """
@@ -106,13 +111,21 @@ class FileDefinitions:
                 check.check_id for each in gone_services for check in self._records.checks_of(each)
             ]
             obsolete_services = _stored_files(self._records.services, new_services)
-            obsolete_checks = _stored_files(self._records.checks, new_checks + orphans)
-            if obsolete_services or obsolete_checks:
-                await self._persistence.save(encode_change(obsolete_services, obsolete_checks))
+            resumed = self._absences.checks_for(
+                each for each in new_services if each not in self._records.services
+            )
+            prepared += (LocalCheck(each, MAINTENANCE, FROM_API) for each in resumed)
+            stored_checks = {
+                **_stored_files(self._records.checks, new_checks + orphans),
+                **{each.id: StoredCheck(check=each, type=MAINTENANCE) for each in resumed},
+            }
+            if obsolete_services or stored_checks:
+                await self._persistence.save(encode_change(obsolete_services, stored_checks))
             self._records.filed_services = {fold(key): each for key, each in all_services.items()}
             for service_id in new_services:
                 filed = all_services[service_id]
                 self._installer.put_service(LocalService(filed, filed, FROM_FILE))
+                self._absences.end(service_id)
             for check in prepared:
                 before = self._records.checks.get(check.check_id)
                 if before and before.service_id != check.service_id:
@@ -125,6 +138,8 @@ class FileDefinitions:
             for check_id in gone_checks:
                 self._installer.drop_check(check_id)
             for service_id in gone_services:
+                if maintenance := self._records.checks.get(maintenance_id(service_id)):
+                    self._absences.note(maintenance.definition)
                 self._installer.drop_service(service_id)
             for check in self._records.checks.values():  # a file may have lost a service that stays
                 self._runs.follow_target(check)

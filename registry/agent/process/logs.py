@@ -94,7 +94,9 @@ class TextFormatter(logging.Formatter):
         module = module_of(record.name)
         message = printable(_message(record), MESSAGE)
         line = f"    {stamp} {f'[{level}]':<7} {module}: {message}"
-        return f"{line}\n{_traceback(self, record)}" if record.exc_info else line
+        # The bar keeps a line break in an exception's text from forging a line of the log.
+        traceback = _traceback(self, record).split("\n") if record.exc_info else []
+        return "\n    | ".join([line, *traceback])
 
 
 def _message(record: logging.LogRecord) -> str:

@@ -46,6 +46,7 @@ class ExecHandler:
 
     def __init__(self, args: tuple[str, ...], *, logs_output: bool = True) -> None:
         self._args = args
+        self._program = _program_name(args)
         self._logs_output = logs_output
         self.scripts: Scripts | None = None  # inside an agent, the agent's shared helper
 
@@ -59,16 +60,16 @@ class ExecHandler:
                     self._args, output, errors, stdin=data + b"\n", variables=variables
                 )
         except (CannotStart, Overloaded) as error:
-            details = f"handler={self._args} cause={error}"
+            details = f"handler={self._program} cause={error}"
             raise HandlerFailed("cannot run the program", details) from error
         if self._logs_output:
             text = output.marked_text()
-            logger.debug("watch handler output: handler=%s output=%s", self._args, text)
+            logger.debug("watch handler output: handler=%s output=%s", self._program, text)
         if status != 0:
             text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
             if not self._logs_output:
-                raise HandlerFailed(text, f"handler={self._args} {OUTPUT_WITHHELD}")
-            details = f"handler={self._args} stderr={errors.text().strip()!r}"
+                raise HandlerFailed(text, f"handler={self._program} {OUTPUT_WITHHELD}")
+            details = f"handler={self._program} stderr={_without_paths(errors.text().strip())!r}"
             if output.text() != errors.text():  # not quoted: handlers often print watched values
                 details += " (its standard output is logged only with log_level debug)"
             raise HandlerFailed(text, details)
@@ -82,9 +83,9 @@ class HttpHandler:
         self.dialer = Dialer()  # inside an agent, replaced by the agent's shared dialer
 
     async def __call__(self, index: int, data: bytes) -> None:
-        path = redact_url(self._definition.http_path)
+        host = _origin(self._definition.http_path)
         timeout_ns = self._definition.http_timeout_ns
-        details = f"path={path}"
+        details = f"handler={host}"
         response = Response(OutputTail(OUTPUT_BYTES_MAX))
         # Once the status has arrived, it alone decides, even if the body breaks off.
         try:
@@ -99,10 +100,12 @@ class HttpHandler:
         except (RequestFailed, Overloaded) as error:
             if not response.code:
                 is_transient = isinstance(error, ConnectionFailed | Overloaded)
-                raise HandlerFailed(str(error), details, is_transient=is_transient) from error
+                raise HandlerFailed(
+                    _without_paths(str(error)), details, is_transient=is_transient
+                ) from error
         if not self._definition.reads_configuration:
             text = response.body.marked_text()
-            logger.debug("watch handler output: path=%s output=%s", path, text)
+            logger.debug("watch handler output: handler=%s output=%s", host, text)
         if not 200 <= response.code <= 299:
             is_busy = response.code in BUSY_STATUSES
             raise HandlerFailed(f"HTTP status {response.code}", details, is_transient=is_busy)
@@ -171,9 +174,22 @@ def _handler_label(definition: WatchDefinition) -> str:
     if definition.plugin_handler:
         return definition.plugin_handler
     if definition.http_path:
-        return "/".join(re.split("[/?#]", redact_url(definition.http_path))[:3])
-    # Only the first word, because the user may have put a whole command line there.
-    return re.split(r"[\s=]", definition.args[0])[0] if definition.args else SHELL
+        return _origin(definition.http_path)
+    return _program_name(definition.args) if definition.args else SHELL
+
+
+def _origin(url: str) -> str:
+    return "/".join(re.split("[/?#]", redact_url(url))[:3])
+
+
+def _program_name(args: Sequence[str]) -> str:
+    """Return only the first word, because the user may have put a whole command line there."""
+    return re.split(r"[\s=]", args[0])[0]
+
+
+def _without_paths(text: str) -> str:
+    """Shorten each URL in a text to its origin, because a webhook's path is its key."""
+    return re.sub(r"https?://[^\s'\"]+", lambda found: _origin(found[0]), text)
 
 
 def _program(watch: WatchDefinition, *args: str) -> ExecHandler:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from registry.cli.acl.objects import Fields
 from registry.cli.command import FORMAT, Invocation
-from registry.cli.output import print_json
+from registry.cli.output import one_line, print_json
 from registry.values.text.goflags import switch
 
 #: Formats an ACL object as lines. The second argument has the extra fields that -meta shows.
@@ -42,7 +42,9 @@ def indexes_last(fields: Fields) -> Fields:
 def labelled(values: Mapping[str, object], width: int = 14) -> list[str]:
     """Format "Label: value" lines, with the values at column `width`. None values are skipped."""
     return [
-        f"{label + ': ':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
+        one_line(
+            f"{label + ': ':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
+        )
         for label, value in values.items()
         if value is not None
     ]

@@ -18,6 +18,7 @@ from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed
 from registry.cli.appconfig.target import Target
 from registry.cli.appconfig.variables import VariableRules, without_credentials
 from registry.cli.command import Invocation, UsageError, command, fails_as
+from registry.cli.output import say_aside
 from registry.cli.processes import handled_by, signals_named
 from registry.errors import RegistryError
 from registry.programs.program import SOCKET_VARIABLES, inherited_environment
@@ -176,10 +177,16 @@ def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
     parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
     if call["cache"] != "off" and not target.prints:
-        # The cache's key omits the instance id and the agent's address, which a new container may
-        # change.
+        # The cache's key omits the instance id, which a new container may change.
         identity = [call["datacenter"], instance.app, instance.profiles, [*map(_key, target.parts)]]
-        last_good = LastGood(call["cache-dir"], identity, call["cache"] == "secrets", _say)
+        last_good = LastGood(
+            call["cache-dir"],
+            identity,
+            call.client.place,
+            _say,
+            any_agent=call["cache-any-agent"],
+            keeps_secrets=call["cache"] == "secrets",
+        )
     source = Source(call.client, instance.app, parts, _say)
     return Sidecar(source, target, last_good, Reporter(instance.report, _say), _say)
 
@@ -254,4 +261,4 @@ def _write_again_on_sighup(sidecar: Sidecar) -> AbstractContextManager[None]:
 
 
 def _say(text: str) -> None:
-    print(f"registry appconfig: {text.strip()}", file=sys.stderr, flush=True)
+    say_aside(f"registry appconfig: {text.strip()}")

@@ -13,15 +13,30 @@ from registry.cli.appconfig.files import changed_files, replace_files
 from registry.cli.appconfig.source import Result
 
 
+class _Saved(Result, frozen=True):
+    agent: str = ""  # the address that the result came from; a copy of version 0.14 has none
+
+
 class LastGood:
     """A cache file with the last configuration that was applied. Errors are only printed.
 
-    The file is named after a hash of `identity`: the application, its profiles and so on.
+    The file is named after a hash of `identity`: the application, its profiles and so on. A copy
+    counts only for the address `agent`, unless `any_agent` is set, because another agent may belong
+    to another cluster.
     """
 
     def __init__(
-        self, directory: str, identity: object, keeps_secrets: bool, say: Callable[[str], None]
+        self,
+        directory: str,
+        identity: object,
+        agent: str,
+        say: Callable[[str], None],
+        *,
+        any_agent: bool,
+        keeps_secrets: bool,
     ) -> None:
+        self._agent = agent
+        self._any_agent = any_agent
         self._directory = directory or os.environ.get("REGISTRY_CACHE_DIR")
         self._name = f"{hashlib.sha256(msgspec.json.encode(identity)).hexdigest()[:32]}.json"
         self._keeps_secrets = keeps_secrets
@@ -36,7 +51,11 @@ class LastGood:
                         facts.st_uid != os.geteuid() or facts.st_mode & 0o022
                     ):
                         raise PermissionError(f"another user may have written {path}")
-                    return msgspec.json.decode(file.read(), type=Result)
+                    content = file.read()
+                agent = msgspec.json.decode(content, type=_Saved).agent
+                if self._any_agent or agent in ("", self._agent):
+                    return msgspec.json.decode(content, type=Result)
+                self._say(f"the saved copy is from {agent}, so only -cache-any-agent would use it")
         return None
 
     def save(self, result: Result) -> None:
@@ -50,7 +69,8 @@ class LastGood:
             return
         with self._path("save") as path:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            changed = changed_files({path: msgspec.json.encode(result)}, 0o600)
+            saved = _Saved(**msgspec.structs.asdict(result), agent=self._agent)
+            changed = changed_files({path: msgspec.json.encode(saved)}, 0o600)
             replace_files(changed, 0o600, keeps_owner=False)
 
     def delete(self) -> None:

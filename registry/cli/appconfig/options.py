@@ -81,6 +81,7 @@ SHARED = (
         _cache,
         "plain",
     ),
+    switch("cache-any-agent", "Also start from a copy that came from another agent's address."),
     _text("cache-dir", "path", "Default: REGISTRY_CACHE_DIR, or ~/.cache/registry-appconfig"),
     switch(
         "register",

@@ -2,7 +2,6 @@
 
 import re
 import shlex
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,11 +9,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from registry.api_objects.variables import OfferedVariables
+from registry.api_objects.variables import LEFT_OUT, OfferedVariables
 from registry.cli.appconfig.files import Files, changed_files, preview, replace_files
 from registry.cli.appconfig.source import Part, Result, Unusable
 from registry.cli.appconfig.supervisor import Changed
 from registry.cli.appconfig.variables import Choice, VariableRules, without_credentials
+from registry.cli.output import say_bytes
 from registry.errors import InvalidInput, closest_name, did_you_mean
 from registry.programs.guardian import now
 from registry.programs.program import GRACE_S, Program, inherited_environment
@@ -120,8 +120,10 @@ class Target:
             if output.path:
                 files[output.path] = output.content(body, texts)
             else:
-                sys.stdout.buffer.write(output.content(body, texts))
-                sys.stdout.buffer.flush()
+                say_bytes(output.content(body, texts), end=b"")
+            last_line = body.rstrip().rpartition(b"\n")[2].decode(errors="replace")
+            if output.part.get("format") == "env" and last_line.startswith(LEFT_OUT):
+                self.say(last_line.removeprefix("# "))
         self.on_trial = result.release if self.reload and result.is_canary else 0
         reloads = bool(self.reload) and not self._has_exited
         try:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from registry.cli.command import FORMAT, Invocation, command, fails_as
-from registry.cli.output import print_json, table, warn
+from registry.cli.output import one_line, print_json, table, warn
 from registry.client import key_path
 from registry.values.text.goflags import Flag, pairs_flag, switch
 
@@ -109,7 +109,7 @@ def services(call: Invocation) -> None:
         rows = [[name, ",".join(sorted(tags))] for name, tags in sorted(tags_by_name.items())]
         print(table(rows, gap=6))
     else:
-        print("\n".join(sorted(tags_by_name)))
+        print("\n".join(map(one_line, sorted(tags_by_name))))
 
 
 def _services_of_node(call: Invocation) -> dict[str, list[str]]:

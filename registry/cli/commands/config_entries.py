@@ -14,7 +14,7 @@ from registry.cli.command import (
     file_fails_as,
 )
 from registry.cli.deleting import may_exist
-from registry.cli.output import print_json
+from registry.cli.output import one_line, print_json
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.values.text.goflags import Flag, switch, unsigned
@@ -83,7 +83,7 @@ def list_(call: Invocation) -> None:
         print_json(entries)
         return
     for entry in entries:
-        print(entry["Name"])
+        print(one_line(entry["Name"]))
 
 
 @command(

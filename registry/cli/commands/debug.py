@@ -11,6 +11,7 @@ never collected.
 """
 
 import json
+import re
 import shutil
 import tarfile
 import threading
@@ -35,6 +36,10 @@ TARGETS: dict[str, tuple[str, ...]] = {
 }
 #: Values of -capture that are accepted but ignored: this agent has no Go profiler.
 WITHOUT_EFFECT = ("pprof",)
+
+#: The rest of a log line about a watch's handler. It may have watched values or a webhook's key,
+#: and an archive is meant to be passed on.
+_HANDLER_DETAILS = re.compile(rb"(watch handler (?:output|failed):.*?) (?:handler|path|cause)=.*")
 
 #: The minimums of -duration and -interval. Less would give a useless archive and load the agent.
 DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
@@ -188,10 +193,12 @@ class _Capture:
     def _follow_log(self, file: Path) -> None:
         try:
             with file.open("ab") as out:
+                rest = b""
                 for piece in self._client.stream("/v1/agent/monitor", {"loglevel": "debug"}):
                     if self._over.is_set():
                         return
-                    out.write(piece)
+                    lines, end, rest = (rest + piece).rpartition(b"\n")
+                    out.write(_HANDLER_DETAILS.sub(rb"\1 (details left out)", lines + end))
                     out.flush()
         except (RegistryError, OSError) as error:
             self._fail(file, error)

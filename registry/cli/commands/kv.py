@@ -14,7 +14,7 @@ from registry.cli.command import (
     fails_as,
     read_data,
 )
-from registry.cli.output import print_json, say_bytes
+from registry.cli.output import one_line, print_json, say_bytes
 from registry.client import Response, key_path
 from registry.values.text.goflags import Flag, switch, unsigned
 
@@ -123,7 +123,7 @@ def get(call: Invocation) -> None:
 
 def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex"):
-        print(f"{name:<16} {entry[name]}")
+        print(one_line(f"{name:<16} {entry[name]}"))
     print(f"{'Session':<16} {entry.get('Session') or '-'}")
     say_bytes(f"{'Value':<16} ".encode() + value)
 

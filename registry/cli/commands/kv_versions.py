@@ -133,6 +133,8 @@ def _short(version: KeyVersionObject) -> str:
         return "(deleted)"
     if version.erased:
         return "(erased)"
+    if version.hidden:
+        return "(hidden)"
     text = (version.value or b"").decode("utf-8", "replace")
     return f'"{text}"' if len(text) <= SHOWN_CHARACTERS else f'"{text[: SHOWN_CHARACTERS - 1]}…"'
 
@@ -149,7 +151,8 @@ def _short(version: KeyVersionObject) -> str:
 )
 def rollback(call: Invocation) -> None:
     """Restores the values that a key or a prefix had at a point, and deletes the keys that did not
-    exist then. POINT is an index, a duration such as 10m, or a time.
+    exist then. The keys of locks and semaphores stay. POINT is an index, a duration such as 10m, or
+    a time.
 
     $ registry kv rollback -reason="the pool is too small" config/web/ 10m
     """

@@ -6,7 +6,7 @@ from registry.cli.command import FORMAT, CommandError, Invocation, UsageError, c
 from registry.cli.on_call.leases import validate_not_leased
 from registry.cli.on_call.out_of_service import read_for_hint
 from registry.cli.on_call.screen import plain
-from registry.cli.output import print_json, warn
+from registry.cli.output import one_line, print_json, warn
 from registry.client import ApiError, key_path
 from registry.values.catalog import fold, is_maintenance_id
 from registry.values.steering import is_drain_id
@@ -92,7 +92,8 @@ def _show(call: Invocation) -> None:
         print_json(found)
         return
     for each in found:
+        reason = one_line(each["Reason"])
         if each["ServiceID"]:
-            print(f"Service:\n  ID:     {each['ServiceID']}\n  Reason: {each['Reason']}\n")
+            print(f"Service:\n  ID:     {one_line(each['ServiceID'])}\n  Reason: {reason}\n")
         else:
-            print(f"Node:\n  Name:   {node}\n  Reason: {each['Reason']}\n")
+            print(f"Node:\n  Name:   {node}\n  Reason: {reason}\n")

@@ -125,7 +125,7 @@ def _plan(call: Invocation, app: str, body: dict[str, Any], named: int | None) -
         assert found is not None
         if any(named in (0, each.release) for each in found.choices):
             advice = f"`registry release rollback {app} -to=N` returns to release N"
-            raise CommandError(f"{str(error).removesuffix('.')}. In any case, {advice}") from error
+            raise CommandError(f"{str(error).rstrip('.')}. In any case, {advice}") from error
         choices = found.choices or [RollbackChoiceObject(found.undoes, _state_in(found))]
         text = f"A rollback of {app} would not undo release {named}, so nothing was rolled back"
         raise CommandError(f"Error! {text}. {choices_text(app, choices)}") from error

@@ -64,7 +64,7 @@ def accepted[T](result: T | Refused) -> T:
 def to_response(error: Exception) -> ApiResponse:
     """Return the response for an exception. Log unexpected exceptions with traceback."""
     response = _unexplained_response(error)
-    if isinstance(error, errors.UnknownMethod):
+    if isinstance(error, errors.UnknownMethod | errors.OutcomeUnknown):
         response.headers.append((ERROR_HEADER, error.CODE))
     response.headers += denial_headers(error) or denial_headers(error.__cause__)
     return response
@@ -130,6 +130,7 @@ def _unexplained_response(error: Exception) -> ApiResponse:
         headers = (("Retry-After", "1"),) if isinstance(error, errors.Overloaded) else ()
         return to_response(HttpError(status, explained(error), headers))
     logger.error("Request handler failed: error=%s", type(error).__name__, exc_info=error)
-    return text_response(
-        f"internal error: {type(error).__name__}; the agent's log has details", 500
-    )
+    text = f"internal error: {type(error).__name__}; the agent's log has details"
+    response = text_response(text, 500)
+    response.headers.append((ERROR_HEADER, errors.OutcomeUnknown.CODE))  # it may follow a write
+    return response

@@ -250,7 +250,7 @@ _PLUGINS = [
     *_gets(KEY, "history/<key>?raw"),
     *_gets(KEY, "history/<prefix>?recurse", shows="<key>"),
     *_gets(KEY, "history/?recurse&limit=1000&from=<index>", shows="<key>"),
-    AccessRow("PUT /v1/history-rollback/<key>?to=<index>", KEY_W),
+    AccessRow("PUT /v1/history-rollback/<key>?to=<index>&partial", KEY_W),  # the key is locked
     AccessRow("DELETE /v1/history/<key>", KEY_W),
 ]
 

@@ -1,6 +1,7 @@
 """Each file of definitions stands alone: a faulty file keeps its last good version."""
 
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -483,3 +484,51 @@ async def test_status_notes_a_setting_that_waits_for_a_restart(host: Host) -> No
         host.write("agent", {"log_level": "error"})
         await agent.ok(RELOAD)
         await file_findings(agent, 0)
+
+
+MAINTENANCE = ["_service_maintenance:web"]
+
+
+@pytest.mark.parametrize("is_short", [True, False])
+async def test_maintenance_outlasts_a_short_absence_from_the_files(host, monkeypatch, is_short):
+    if not is_short:
+        monkeypatch.setattr("registry.agent.local.maintenance.ABSENCE_S_MAX", 0.0)
+    wanted = MAINTENANCE if is_short else []
+    host.define("web")
+    async with host.agent("-server", "-bootstrap") as agent:
+        await agent.ok("PUT agent/service/maintenance/web?enable=true&reason=disk")
+        host.write("web", {})
+        await agent.ok(RELOAD)
+        assert await agent.ok("GET agent/services") == {}
+        host.write("other", {"service": {"name": "web", "port": 1}})
+        await agent.ok(RELOAD)
+        assert list(await agent.ok("GET agent/checks")) == wanted
+    async with host.agent("-server", "-bootstrap") as agent:
+        assert list(await agent.ok("GET agent/checks")) == wanted
+        await agent.ok("PUT agent/service/maintenance/web?enable=false")
+        for content in ({}, {"service": {"name": "web", "port": 1}}):
+            host.write("other", content)
+            await agent.ok(RELOAD)
+        assert await agent.ok("GET agent/checks") == {}
+
+
+@pytest.mark.parametrize("is_rewritten", [True, False])
+async def test_a_file_that_is_deleted_and_written_again_keeps_its_service(
+    host, monkeypatch, is_rewritten
+):
+    read = selection.read_sources
+    readings = itertools.count()
+
+    def read_during_checkouts(*arguments):
+        if next(readings) < 5:
+            (host.files / "web.json").unlink(missing_ok=True)
+        found = read(*arguments)
+        if is_rewritten:
+            host.define("web")
+        return found
+
+    host.define("web")
+    async with host.agent("-dev", auto_reload_config=False) as agent:
+        monkeypatch.setattr(selection, "read_sources", read_during_checkouts)
+        await agent.ok(RELOAD)
+        assert ("web" in await agent.ok("GET agent/services")) == is_rewritten

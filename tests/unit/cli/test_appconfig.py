@@ -393,6 +393,8 @@ def test_a_new_container_starts_from_the_result_on_its_volume(server: Any) -> No
     server.answers = [(200, 5, "a", '{"A":"5"}')]
     assert run(server, "exec", *program) == 5
     moved = ["-http-addr=127.0.0.1:1", "-instance=web-2", "-node=other", "-token=new"]
+    assert main(["appconfig", "exec", "web", *moved, *program]) == 1  # perhaps another cluster
+    moved.append("-cache-any-agent")
     assert main(["appconfig", "exec", "web", *moved, *program]) == 5
     assert main(["appconfig", "exec", "mail", *moved, *program]) == 1
 

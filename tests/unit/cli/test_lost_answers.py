@@ -9,13 +9,17 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from registry import errors
+from registry.agent.caller import Caller
 from registry.cli.table import COMMANDS, load
 from registry.client import Client, Settings
 from registry.testing.agent_thread import agent_thread
 from registry.testing.command_line import command_process
+from registry.testing.process import wait_until
 
 KEY = "MDEyMzQ1Njc4OWFiY2RlZg=="
 ID = "11111111-2222-4333-8444-555555555555"
@@ -67,8 +71,8 @@ WRITES = {
     "operator take-over": "",
     "release apply": "-m=why -repository=files files",
     "release approve": "1",
-    "release pause": "web",
-    "release promote": "web",
+    "release pause": "rolling",
+    "release promote": "rolling",
     "release purge": "1",
     "release remove": "files",
     "release resume": "-force held",
@@ -172,11 +176,23 @@ def world():
         put("acl/auth-method", Name="m", Type="jwt", Config=config)
         rule = put("acl/binding-rule", AuthMethod="m", BindType="role", BindName="r")
         for value in "12":
-            for repository, app in (("files", "web"), ("other", "held")):
+            for repository, app in (("files", "web"), ("other", "held"), ("third", "rolling")):
                 files = {f"{app}/default.yaml": f"a: {value}"}
                 put("release/apply", Repository=repository, Files=files, Now=True)
         put("release/apply", Rollback={"Application": "held"}, Now=True)
         put("release/apply", Set=[{"Application": "web", "Name": "b", "Value": "1"}], Now=True)
+        check = {"TTL": "1h", "Status": "passing"}
+        put("agent/service/register", Name="rolling", Check=check)
+        wait_until(lambda: client.get("/v1/health/service/rolling").json(), "the instance")
+        client.get("/v1/appconfig/rolling", {"instance": "rolling"})
+        put("appconfig/rolling/running", Instance="rolling", Follows=True)
+        files = {"rolling/default.yaml": "a: 3"}
+        put(
+            "release/apply",
+            Repository="third",
+            Files=files,
+            Rollout={"Steps": ["1", "all"], "Bake": "1h"},
+        )
         ids = {"role": role["ID"], "rule": rule["ID"]}
         snapshot = client.get("/v1/snapshot").body
         yield SimpleNamespace(address=agent.http_address, ids=ids, snapshot=snapshot)
@@ -207,16 +223,16 @@ def test_a_lost_answer_is_called_unknown(cli, world, name, on_write):
 
 
 @pytest.mark.parametrize(
-    ("status", "text", "is_unknown"),
+    ("error", "is_unknown"),
     [
-        (500, b"outcome unknown: the leader was lost", True),
-        (500, b"No cluster leader", False),
-        (403, b"Permission denied", False),
+        (errors.OutcomeUnknown("outcome unknown: the leader was lost"), True),
+        (errors.NoLeader(), False),
+        (errors.PermissionDenied(), False),
     ],
 )
-def test_only_a_refusal_is_called_a_failure(cli, world, status, text, is_unknown):
-    with Proxy(world.address, answer_with(status, text)) as proxy:
-        done = cli("kv", "put", f"-http-addr={proxy.http_address}", "a", "1")
+def test_only_a_refusal_is_called_a_failure(cli, world, monkeypatch, error, is_unknown):
+    monkeypatch.setattr(Caller, "write", Mock(side_effect=error))
+    done = cli("kv", "put", f"-http-addr={world.address}", "a", "1")
     assert ("may have been made" in done.err, "Failed" in done.err) == (is_unknown, not is_unknown)
 
 
@@ -241,6 +257,6 @@ def test_ctrl_c_during_a_write_says_that_it_may_have_happened(world):
     ):
         assert arrived.wait(60)
         process.send_signal(signal.SIGINT)
-        _, errors = process.communicate(timeout=60)
+        _, printed = process.communicate(timeout=60)
     assert process.returncode == 130
-    assert "may have been made; check with `registry kv get`" in errors
+    assert "may have been made; check with `registry kv get`" in printed

@@ -19,7 +19,8 @@ domain: consul
 clusterDomain: cluster.local
 
 postgres:
-  # postgresql://USER@HOST:PORT/DATABASE, without the password.
+  # postgresql://USER@HOST:PORT/DATABASE, without the password. It needs ?sslmode=MODE, unless
+  # caSecret is set.
   url: ""
   passwordSecret: {name: "", key: password}
   # The authority of the database's certificate. With it, sslmode is verify-full.

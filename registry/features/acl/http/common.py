@@ -1,9 +1,11 @@
 """The routes table, errors and reads that the endpoints of access control share."""
 
+import asyncio
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final, override
 
+from registry.acl.rules import unknown_word_error
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -77,3 +79,16 @@ async def respond_with_one[V, T](
 ) -> ReadResponse[T]:
     meta = await find_one(request, query, missing)
     return read_response(query, meta, show(meta.value))
+
+
+UNKNOWN_WORD: Final = ErrorResponse(400, "Invalid ACL rules: …")
+
+
+async def validate_words(request: ApiRequest, rules: str) -> None:
+    """Raise `HttpError` 400 if new rules have a word that would be ignored.
+
+    The state accepts such words, so that stored policies and old logs still load.
+    """
+    may_write = (await request.caller.permissions()).allows("acl", "", "write")
+    if may_write and (error := await asyncio.to_thread(unknown_word_error, rules)):
+        raise UNKNOWN_WORD.error(error)

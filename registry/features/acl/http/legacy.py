@@ -3,7 +3,7 @@
 from typing import Final, TypedDict
 
 from registry.api_objects.base import ApiObject
-from registry.features.acl.http.common import AclRoutes, find_one
+from registry.features.acl.http.common import UNKNOWN_WORD, AclRoutes, find_one, validate_words
 from registry.features.acl.state.legacy import (
     DestroyLegacyToken,
     ListLegacyTokens,
@@ -43,6 +43,7 @@ _ANONYMOUS: Final = ErrorResponse(403, "Permission denied: Cannot delete anonymo
 _FIELDS: Final = fields_of(LegacyTokenObject)
 _SET: Final[Parts] = (
     KNOWN_DATACENTER,
+    UNKNOWN_WORD,
     json_body(object_schema(_FIELDS), required=False),
     *rejections("Invalid ACL …", "ACL rule compilation failed: …", "Cannot use legacy endpoint …"),
 )
@@ -60,6 +61,7 @@ async def _command(request: ApiRequest) -> SetLegacyToken:
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
     secret, name, kind, rules = (given.get(each, "") for each in ("id", "name", "type", "rules"))
+    await validate_words(request, rules)
     return SetLegacyToken(secret=secret, name=name, kind=kind or "client", rules=rules)
 
 

@@ -8,9 +8,11 @@ import msgspec
 from registry.features.acl.http.common import (
     NO_UUID,
     NOT_FOUND,
+    UNKNOWN_WORD,
     AclRoutes,
     object_body,
     respond_with_one,
+    validate_words,
 )
 from registry.features.acl.http.objects import (
     ListedPolicyObject,
@@ -70,6 +72,7 @@ _SET_POLICY: Final[Parts] = (
     *_SET,
     object_body(_POLICY_FIELDS, _BAD_POLICY),
     ErrorResponse(500, "Failed to parse ACL rules: …"),
+    UNKNOWN_WORD,
     _ID_GIVEN,
 )
 _SET_ROLE: Final[Parts] = (*_SET, object_body(_ROLE_FIELDS, _BAD_ROLE), *INVALID_LINKS)
@@ -84,6 +87,7 @@ async def set_policy(request: ApiRequest) -> PolicyObject:
     if given.get("id", "") not in ("", policy_id):
         raise _OTHER_ID.error("Policy") if policy_id else _ID_GIVEN.error()
     policy = msgspec.convert({**given, "id": policy_id}, Policy)
+    await validate_words(request, policy.rules)
     return policy_object(await write(request, SetPolicy(policy=policy)))
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from registry.api_objects.variables import OfferedVariables, VariableObject
+from registry.api_objects.variables import LEFT_OUT, OfferedVariables, VariableObject
 from registry.features.appconfig.documents.expanding import expand, texts_by_name
 from registry.features.appconfig.documents.json_format import write_json
 from registry.features.appconfig.documents.layering import Node, leaves_in
@@ -45,6 +45,10 @@ _TREE_WRITERS: Final = {"json": write_json, "yaml": write_yaml, "toml": write_to
 _STABLE: Final = re.compile(
     r"true|false|0|-?[1-9]\d{0,14}|-?(0|[1-9]\d{0,5})\.(0|\d{0,2}[1-9])", re.A
 )
+#: The variables by which a shell and its programs find programs, libraries and their own files.
+_OF_SHELL: Final = frozenset(
+    ("PATH", "CDPATH", "HOME", "PWD", "SHELL", "LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "PYTHONPATH")
+)
 _NOT_IN_VARIABLE: Final = re.compile(r"[^A-Za-z0-9_]|^(?=[0-9]|$)")
 
 
@@ -60,10 +64,25 @@ def write(configuration: Configuration, style: Style) -> bytes:
     if style.format == "properties":
         data = write_properties(properties(configuration))
     elif style.format == "env":
-        data = write_env(environment(configuration, skips_nulls=style.skips_nulls))
+        data = _for_shell(configuration, style)
     else:
         data = _TREE_WRITERS[style.format](_shaped(configuration, style))
     return bounded(data, style)
+
+
+def _for_shell(configuration: Configuration, style: Style) -> bytes:
+    """Write the format `env`. A setting such as `path` must not replace the shell's `PATH`.
+
+    An env file that sets such a variable by its own name does mean it.
+    """
+    variables = environment(configuration, skips_nulls=style.skips_nulls)
+    named = {node.name for node in configuration.nodes if node.is_variable}
+    left_out = sorted((variables.keys() & _OF_SHELL) - named)
+    data = write_env({name: text for name, text in variables.items() if name not in left_out})
+    if left_out:
+        reason = "because the shell needs its own; rename the setting, or read another format"
+        data += f"{LEFT_OUT} {', '.join(left_out)}, {reason}\n".encode()
+    return data
 
 
 def bounded(data: bytes, style: Style) -> bytes:

@@ -135,7 +135,8 @@ def _version_object(found: Revision) -> KeyVersionObject:
         key=_text(found.key),
         time=_time(version.time_ms),
         deleted=version.is_deletion,
-        erased=found.is_erased,
+        erased=found.is_erased and not found.is_hidden,
+        hidden=found.is_hidden,
         value=found.value if has_value else None,
         author=AuthorObject.of(version.author) if version.author else None,
     )
@@ -153,8 +154,8 @@ def _version_object(found: Revision) -> KeyVersionObject:
 async def history(request: ApiRequest) -> ApiResponse:
     """List the versions of a key, or of the keys with a prefix, newest first.
 
-    The token sees the versions of the keys that it may read now. Blocking queries are not
-    supported.
+    The token sees the versions of the keys that it may read now. An earlier value needs write on
+    its key. Blocking queries are not supported.
     """
     keys = _keys(request)
     at = _AT.of(request)
@@ -183,6 +184,8 @@ async def _one_version(request: ApiRequest, key: bytes, at: Point) -> ApiRespons
         raise _ABSENT.error(key)
     if not _RAW.of(request):
         return json_response(_version_object(found))
+    if found.is_hidden:
+        (await request.caller.permissions()).validate("key", key, "write")
     if found.is_erased:
         raise _ERASED.error(key)
     return ApiResponse(200, found.value, BYTES_MEDIA, list(RAW_HEADERS))
@@ -212,8 +215,8 @@ async def purge(request: ApiRequest) -> PurgeObject:
 async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     """Restore a key, or the keys with a prefix, to their values and flags at an earlier point.
 
-    Keys that did not exist then are deleted. It is one transaction of at most 1000 keys. It
-    needs write on the key or the tree, also for a dry run.
+    Keys that did not exist then are deleted, but the keys of locks and semaphores stay. It is one
+    transaction of at most 1000 keys. It needs write on the key or the tree, also for a dry run.
     """
     keys = _keys(request)
     to = _TARGET.of(request) or PRESENT

@@ -2,7 +2,7 @@
 
 import heapq
 from collections.abc import Iterator
-from typing import Final, override
+from typing import Annotated, Final, override
 
 import msgspec
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from registry.state.authors import shown_author
 from registry.state.base import Query, Refused
 from registry.state.indexes import state_index
 from registry.storage.store import Reader
+from registry.values.fields.levels import Advisory
 from registry.values.text.quote import quote
 from registry.values.text.times import time_text
 
@@ -41,6 +42,8 @@ class Revision(msgspec.Struct, frozen=True):
     value: bytes
     is_erased: bool
     size: int  # the size of the stored value
+    #: Whether the value only counts as erased, because the token may not read it.
+    is_hidden: Annotated[bool, Advisory] = False
 
 
 class VersionPage(msgspec.Struct, frozen=True):
@@ -265,4 +268,8 @@ def _revision(permissions: Permissions, history: KeyHistory, index: int) -> Revi
     version = replace(version, author=shown_author(permissions, version.author))
     value = history.value(version)
     is_erased = value is None and not version.is_deletion
+    # An earlier value may be a password that was deleted to take it from the readers.
+    is_earlier = value is not None and index != history.moments[-1].index
+    if is_earlier and not permissions.allows("key", history.key, "write"):
+        return Revision(history.key, version, b"", is_erased=True, size=0, is_hidden=True)
     return Revision(history.key, version, value or b"", is_erased, len(value or b""))

@@ -2,6 +2,9 @@
 
 A rollback is one ordinary transaction, so permissions and validators apply as for any write. It
 uses `cas` and `delete-cas`: if a key has changed since the plan was made, nothing is written.
+
+The keys of locks and semaphores are never changed, because a second session could then take a lock
+that the first still uses.
 """
 
 from dataclasses import dataclass, field
@@ -14,7 +17,10 @@ from registry.http.operations import ErrorResponse
 from registry.http.reads import ask
 from registry.http.responses.errors import accepted
 from registry.state.base import WOULD_SUCCEED, WriteOrigin
+from registry.state.key_listings import KvList
+from registry.state.kv import KvGet
 from registry.state.txn import KvOperation
+from registry.values.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 
 LOST: Final = ErrorResponse(
     409, 'cannot roll back "…": …; nothing was rolled back; `partial` leaves such keys as they are'
@@ -25,6 +31,9 @@ TOO_MANY: Final = ErrorResponse(
     "roll back narrower prefixes, one after the other",
 )
 OVERTAKEN: Final = ErrorResponse(409, "a key was changed meanwhile, retry: …")
+
+_LOCKING_FLAGS: Final = (LOCK_FLAGS, SEMAPHORE_FLAGS)
+_IS_LOCK: Final = "it belongs to a lock or a semaphore"
 
 
 @dataclass(slots=True)
@@ -43,8 +52,14 @@ async def make_plan(request: ApiRequest, query: CompareVersions, *, is_partial: 
     if page.has_more:
         raise TOO_MANY.error()
     plan = Plan()
+    # A lock that is taken after this read changes its key's index, so the write fails.
+    locks = await _lock_keys(request, query) if page.differences else set()
     for each in page.differences:
-        if (obstacle := _obstacle(each)) is None:
+        if each.key in locks or (each.before and each.before.version.flags in _LOCKING_FLAGS):
+            if not (query.is_prefix or is_partial):
+                raise LOST.error(each.key, _IS_LOCK)
+            plan.left.append((each.key, _IS_LOCK))
+        elif (obstacle := _obstacle(each)) is None:
             plan.changes.append(each)
         elif is_partial:
             plan.left.append((each.key, obstacle))
@@ -62,6 +77,15 @@ async def write_plan(request: ApiRequest, plan: Plan, origin: WriteOrigin) -> No
         outcome = accepted(result)
         if outcome.errors:
             raise OVERTAKEN.error(outcome.errors[0].what)
+
+
+async def _lock_keys(request: ApiRequest, query: CompareVersions) -> set[bytes]:
+    if query.is_prefix:
+        pairs = (await ask(request, KvList(prefix=query.key))).value
+    else:
+        found = (await ask(request, KvGet(key=query.key))).value
+        pairs = [(query.key, found)] if found else []
+    return {key for key, entry in pairs if entry.session or entry.flags in _LOCKING_FLAGS}
 
 
 def _obstacle(difference: Difference) -> str | None:

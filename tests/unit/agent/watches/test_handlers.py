@@ -214,3 +214,15 @@ async def test_an_endpoint_that_cannot_be_reached(
     with pytest.raises(HandlerFailed) as caught:
         await http_handler(dialer, url)(7, b"1")
     assert caught.value.is_transient == is_transient
+
+
+async def test_a_failure_does_not_show_the_key_of_a_webhook(endpoint, dialer, caplog):
+    endpoint.status = "500 No"
+    url = f"{endpoint.url}/T0/SEKRET"
+    program = shell(f"echo cannot reach {url} >&2; false")
+    for run in (lambda: http_handler(dialer, url)(1, b"1"), lambda: call(program, 1, b"1")):
+        with caplog.at_level(logging.INFO, LOGGER), pytest.raises(HandlerFailed) as caught:
+            await run()
+        shown = f"{caught.value} {caught.value.details} {caplog.text}"
+        assert "SEKRET" not in shown
+        assert "127.0.0.1" in shown

@@ -65,8 +65,9 @@ async def test_versions_are_filtered_by_rights(agent: Guarded) -> None:
     ):
         assert await agent.status(request.format("open", index), token) == 200
         assert await agent.status(request.format("payroll", index), token) == 403
-    for request in ("PUT /v1/history-rollback/config/?dry-run&", "DELETE /v1/history/config/?"):
-        assert await agent.status(f"{request}recurse&to={index}", token) == 403
+    rollback = f"PUT /v1/history-rollback/config/?dry-run&to={index}&"
+    for request in (rollback, "DELETE /v1/history/config/?"):
+        assert await agent.status(f"{request}recurse", token) == 403
     request = f"GET /v1/history/config/?recurse&limit=1&from={index}"
     answer = await agent.send(request, token)
     assert ("config/open" in answer.text, "payroll" in answer.text) == (True, False)

@@ -30,6 +30,7 @@
       binary: "This version is not text",
       failed: "The history could not be loaded",
       erased: "A value was erased",
+      hidden: "Earlier values need the right to write this key",
       unkept: "No versions are kept of this key",
       keep: "To keep them, add its prefix to this setting on every server:",
     },
@@ -45,6 +46,7 @@
       binary: "此版本不是文本",
       failed: "无法加载历史",
       erased: "有一个值已被清除",
+      hidden: "查看历史值需要此键的写权限",
       unkept: "未保存此键的版本",
       keep: "如需保存，请在每台服务器的此项设置中添加它的前缀：",
     },
@@ -107,6 +109,7 @@
         {/if}
       </header>
       {#if version.Erased || compared?.Erased}<p class="faint">{own("erased")}</p>
+      {:else if version.Hidden || compared?.Hidden}<p class="faint">{own("hidden")}</p>
       {:else if before === null || after === null}<p class="faint">{own("binary")}</p>
       {:else if before === after}<p class="faint">{own("same")}</p>
       {:else}<Difference {before} {after} format={formatOf(name, after)} label={own("differs")} />{/if}
