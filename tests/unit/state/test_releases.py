@@ -165,7 +165,7 @@ def test_results_are_the_same_while_locks_are_being_released(
     tree_keys_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def result_of(replica: Replica, command: Command, released_max: int) -> Any:
-        with patch.object(kv, "RELEASED_MAX", released_max):
+        with patch.object(locks, "RELEASED_MAX", released_max):
             return without_indexes(applied(replica, command))
 
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", tree_keys_max)

@@ -58,7 +58,7 @@ from registry.features.steering.state import ReadDrains, ReadWeights
 from registry.features.timeline.queries import CheckRecords, ReadTimeline
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipping import log_failure
-from registry.state import kv
+from registry.state import locks
 from registry.state.acl import grants, replicas
 from registry.state.base import Command, Query
 from registry.state.catalog import lookup
@@ -358,7 +358,7 @@ def test_readers_are_woken_when_their_answer_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # A session that ends releases its locks one by one.
-    monkeypatch.setattr(kv, "RELEASED_MAX", 1)
+    monkeypatch.setattr(locks, "RELEASED_MAX", 1)
     usual = lookup.PROXIES_MAX
     for number, commands in enumerate(histories()):
         # In every third history, the readers of a service with two proxies wait for any change.

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from registry.errors import OutOfRange, TooLarge
 from registry.server.writing import large_nodes
-from registry.state import kv
+from registry.state import kv, locks
 from registry.state.backup.dump import STATE_STOP
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Register
@@ -108,7 +108,7 @@ async def test_generated_refusals_leave_the_state_unchanged(
     rng = random.Random(seed)
     monkeypatch.setattr(large_nodes, "GROUP_MAX", rng.randint(1, 3))
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 1)
-    monkeypatch.setattr(kv, "RELEASED_MAX", 1)
+    monkeypatch.setattr(locks, "RELEASED_MAX", 1)
     await add_sessions(leader, 5)
     before = rows_of(leader)
     for _ in range(60):
