@@ -20,6 +20,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     has_secrets: bool = False  # whether the body reveals a secret
     repository: str = ""  # the repository from which the files come
     warning: str = ""  # for people: the text of the header `X-Registry-Warning`
+    files_release: int = 0  # the release that has brought the files; lower again after a rollback
 
 
 class InstanceReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -180,6 +181,11 @@ class Configurations(Protocol):
         instance's service. If that service has the metadata key `follows_meta`, rollouts assume
         that the instance reloads its configuration, and may use it as a canary.
         """
+        ...
+
+    async def has_instance(self, app: str, instance: str) -> bool:
+        """Whether an instance with this id is registered for the application. Needs what `report`
+        needs, and is False if the token may not write the instance's service."""
         ...
 
     def reports(self, app: str) -> Read[Sequence[InstanceReport]]:

@@ -53,7 +53,7 @@ def _hostile(agent: AgentProcess) -> Iterator[None]:
     override = {"Application": "evil", "Name": "banner", "Value": MARKUP}
     client.put("/v1/release/apply", json_body={"Set": [override], "Message": SCRIPT})
     yield
-    client.put("/v1/release/apply", json_body={"Remove": "evil"})
+    client.put("/v1/release/apply", json_body={"Remove": "evil", "Force": True})
     client.put(f"/v1/session/destroy/{session}")
     client.kv_delete(f"{MARKUP}/", recurse=True)
     client.put("/v1/catalog/deregister", json_body={"Node": MARKUP})

@@ -98,7 +98,7 @@ def check_program(agent: AgentProcess, tmp_path: Path) -> None:
         release(agent, "three")
         restarted = ("begin db.two warn", "end db.two", "begin db.three warn")
         lines(*restarted)
-        agent.client.put("/v1/release/apply", json_body={"Remove": "default"})
+        agent.client.put("/v1/release/apply", json_body={"Remove": "default", "Force": True})
         wait_until(lambda: "there is no configuration" in said.read_text(), "the error message")
         process.send_signal(signal.SIGHUP)
         lines(*restarted, "hup db.three")

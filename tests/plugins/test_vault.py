@@ -91,7 +91,7 @@ def test_rotations_with_a_sealed_vault_and_a_new_leader(tmp_path: Path) -> None:
         stack.callback(lambda: [each.close() for each in api.idle])
         policy = api.issue(rules(key="config/web/:write approvals/:write")).policy
         api.ok("PUT acl/token", body={"SecretID": TOKEN, "Policies": [{"ID": policy}]})
-        manifest = "rollout: {bake: 1s, grace: 1s, approval: [prod]}"
+        manifest = "profiles: [prod]\nrollout: {bake: 1s, grace: 1s, approval: [prod]}"
         files = {"registry.yaml": manifest, "web/default.yaml": "motto: in-the-clear"}
         api.ok("PUT release/apply", body={"Files": files})
         api.ok("PUT release/approve/1", TOKEN)

@@ -50,16 +50,14 @@ async def in_production(agent: Guarded) -> str:
 
 async def test_a_policy_for_all_applications_needs_their_names(agent: Guarded) -> None:
     def files(manifest: str) -> dict[str, str]:
-        return {"registry.yaml": manifest, "application.yml": "a: 1"}
+        return {"registry.yaml": manifest, "application-prod.yml": "a: 1", "application.yml": ""}
 
-    for claims in "", "applications: [web, 'pay-*']":
-        refused = await agent.send(APPLY, body={"Files": files(f"{APPROVAL}\n{claims}")})
+    own = "rollout: {applications: {web: {approval: true}}}"
+    for manifest in APPROVAL, f"{APPROVAL}\napplications: [web, 'pay-*']", own:
+        refused = await agent.send(APPLY, body={"Files": files(manifest)})
         assert (refused.status_code, "applications:" in refused.text) == (400, True)
-    for manifest in (
-        f"{APPROVAL}\napplications: [web]",
-        "rollout: {applications: {web: {approval: true}}}",
-    ):
-        assert await state_of(agent, Files=files(manifest)) == "waiting"
+    for policy in APPROVAL, own:
+        assert await state_of(agent, Files=files(f"{policy}\napplications: [web]")) == "waiting"
 
 
 WAYS_AROUND = {
@@ -68,7 +66,10 @@ WAYS_AROUND = {
     "-take-over": [{"Files": {"web/prod.yaml": "a: evil"}, "Repository": "b", "TakeOver": True}],
     "a wider claim": [{"Files": {"application.yml": "a: evil"}, "Repository": "b"}],
     "-prune, then anew": [{"Files": {"db/default.yaml": "a: 1"}, "Prune": True}, {"Files": EVIL}],
-    "remove, then anew": [{"Remove": "default"}, {"Files": {"web/prod.yaml": "a: evil"}}],
+    "remove, then anew": [
+        {"Remove": "default", "Force": True},
+        {"Files": {"web/prod.yaml": "a: evil"}},
+    ],
     "on top of a waiting one": [{"Files": EVIL}, setting("a", "9", Profile="dev")],
     "back to a waiting one": [
         {"Files": EVIL},
@@ -110,7 +111,7 @@ async def test_a_first_release_that_is_stopped_is_not_served_from_the_head(agent
 async def test_a_document_for_two_profiles_needs_approval_if_they_are_listed(
     agent: Guarded,
 ) -> None:
-    manifest = "applications: [web]\nrollout: {approval: ['prod,eu']}"
+    manifest = "applications: [web]\nprofiles: [prod, eu]\nrollout: {approval: ['prod,eu']}"
     files = {"registry.yaml": manifest, "web.yml": "a: 1"}
     await approved(agent, Files=files)
     for profiles, state in (("eu & dev", "applied"), ("eu & prod", "waiting")):

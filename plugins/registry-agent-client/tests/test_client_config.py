@@ -93,7 +93,7 @@ async def test_it_starts_from_a_private_file(
     rejecting = await start()
     assert (rejecting.value, "does not fit" in rejecting.error) == (Settings(1), True)
 
-    apply(agent, Remove=name)
+    apply(agent, Remove=name, Force=True)
     with pytest.raises(Refused, match="404"):
         await start()
 
@@ -151,7 +151,7 @@ async def test_it_keeps_its_value_while_the_application_is_unknown(
     settings = await registry.config(name, into=Settings, instance="one")
     apply(agent, Unset=[port])
     await until(lambda: settings.value == Settings(1))
-    apply(agent, Remove=name)
+    apply(agent, Remove=name, Force=True)
     await until(lambda: "404" in settings.error)
     assert settings.value == Settings(1)
     set_port(agent, name, "3")
@@ -395,7 +395,7 @@ async def test_a_crash_rejects_a_canary(
         assert tried["Error"] == "ValueError"
     else:
         assert not any(each["Error"] for each in agent.get(path).json()["Instances"])
-        apply(agent, Remove=name)
+        apply(agent, Remove=name, Force=True)
 
 
 async def test_a_profile_that_selects_nothing_is_logged_once(
@@ -404,10 +404,10 @@ async def test_a_profile_that_selects_nothing_is_logged_once(
     set_port(agent, name, "1", prod="2")
     await registry.config(name, profile="prod", into=Settings)
     assert "selects no file" not in caplog.text
-    settings = await registry.config(name, profile="prd", into=Settings)
+    settings = await registry.config(name, profile="prood", into=Settings)
     set_port(agent, name, "3", prod="2")
     await until(lambda: settings.value == Settings(3))
-    assert caplog.text.count('"prd" selects no file and no value; did you mean prod?') == 1
+    assert caplog.text.count('"prood" selects no file and no value; did you mean prod?') == 1
 
 
 @pytest.fixture

@@ -270,7 +270,7 @@ def test_only_a_crash_of_the_program_rejects_a_canary(
 
     wait_until(lambda: reported() == errors, f"the errors {errors}")
     assert name not in agent.get("/v1/agent/services").json()
-    agent.put("/v1/release/apply", json_body={"Remove": name})
+    agent.put("/v1/release/apply", json_body={"Remove": name, "Force": True})
 
 
 def play(program: str, name: str) -> None:

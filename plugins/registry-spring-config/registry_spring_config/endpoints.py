@@ -4,6 +4,7 @@ import asyncio
 from collections import ChainMap
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 from urllib.parse import unquote
@@ -15,7 +16,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from registry.errors import InvalidInput
+from registry.errors import InvalidInput, Unavailable
 from registry.plugin_api import Api, Configuration, Read
 
 from .ciphers import MARK
@@ -23,7 +24,7 @@ from .decrypting import Decrypter
 from .documents import rewritten
 from .placeholders import Placeholders
 from .settings import REFRESH_META, Settings
-from .sources import Source, property_sources
+from .sources import Source, property_sources, without_shared
 
 #: How long `LateReports` waits after a read of the profile `default` for a read of other profiles.
 LATE_S: Final = 5.0
@@ -140,7 +141,29 @@ async def _sources(
             decrypter = await _decrypter(request, app, configuration)
             for source in by_app[app]:
                 source.values = await _compute(partial(decrypter.decrypted, source.values))
+    for repository in {each.repository for each in found.values()}:
+        own = {app: each for app, each in found.items() if each.repository == repository}
+        if len({each.files_release for each in own.values()}) > 1:
+            deciding = await _deciding_application(request, own)
+            for app in own.keys() - {deciding}:
+                by_app[app] = without_shared(by_app[app], app, by_app[deciding])
     return property_sources(by_app)
+
+
+async def _deciding_application(request: Request, found: Mapping[str, Configuration]) -> str:
+    """Return the application whose version of the shared files is served.
+
+    That is the instance's application, whose rollouts and approvals protect the instance. Otherwise
+    the oldest files are the safest, because newer files may be unapproved or rolled back.
+    """
+    api: Api = request.state.api
+    oldest_first = sorted(found, key=lambda app: found[app].files_release)
+    if instance := _selection(request)["instance"]:
+        with suppress(Unavailable):  # the agent serves its cached copies
+            for app in oldest_first:
+                if await api.configurations.has_instance(app, instance):
+                    return app
+    return oldest_first[0]
 
 
 async def _decrypter(request: Request, app: str, found: Configuration) -> Decrypter:

@@ -13,6 +13,8 @@ import msgspec
 
 OVERRIDES: Final = "overrides"
 
+_COMMON: Final = ("application.", "application-")
+
 
 class Source(msgspec.Struct):
     """The values from one file, document or override, as the format `spring-sources` lists them."""
@@ -46,6 +48,30 @@ def property_sources(by_app: Mapping[str, Sequence[Source]]) -> dict[str, dict[s
     return dict(reversed(found.items()))
 
 
+def without_shared(sources: Sequence[Source], app: str, deciding: Sequence[Source]) -> list[Source]:
+    """Return an application's sources without its own copies of the files that all can get.
+
+    An imported file is shared if the file that imports it is.
+    """
+    paths = {each.path for each in deciding}
+    is_shared = False
+    variants: dict[str, bool] = {}  # the start of the path of a profile variant -> is it shared
+    kept = []
+    for source in sources:
+        *folders, file = source.path.split("/")
+        is_own = app in folders or file.startswith((f"{app}.", f"{app}-"))
+        if is_own or folders[:1] == ["_shared"] or file.startswith(_COMMON):
+            is_shared = not is_own
+        elif source.position:
+            starts = (each for each in variants if source.path.startswith(each))
+            is_shared = variants.get(next(starts, ""), is_shared)
+        else:
+            variants[f"{posixpath.splitext(source.path)[0]}-"] = is_shared
+        if not source.path or not (is_shared or source.path in paths):
+            kept.append(source)
+    return kept
+
+
 def _ranked(app: str, sources: Sequence[Source]) -> Iterator[tuple[tuple[int, ...], Source]]:
     """Rank sources as Spring does: by profile, then by folder, then `application` before others.
 
@@ -57,7 +83,7 @@ def _ranked(app: str, sources: Sequence[Source]) -> Iterator[tuple[tuple[int, ..
     variants: tuple[str, ...] = ()  # the prefixes of the paths of profile variants
     for source in sources:
         folder, file = posixpath.split(source.path)
-        is_common = file.startswith(("application.", "application-"))
+        is_common = file.startswith(_COMMON)
         if is_common or folder == app or file.startswith((f"{app}.", f"{app}-")):
             is_in_folder = bool(folder)
             is_own = folder == app or not is_common

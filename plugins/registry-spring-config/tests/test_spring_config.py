@@ -302,3 +302,32 @@ async def test_a_paced_rollback_refreshes_each_instance_in_its_turn(
     await agent.ok(f"{GET}/instance={first}/my-shop/prod")
     await until(lambda: len(instances.asked) == 4, "the second instance's turn")
     assert sorted(instances.asked[2:]) == ["POST /a/refresh", "POST /b/refresh"]
+
+
+@pytest.mark.parametrize("names", ["pay,kafka", "kafka,pay"])
+async def test_a_second_application_brings_no_other_shared_files(
+    agent: Guarded, names: str
+) -> None:
+    async def apply(price: int, **more: str) -> None:
+        files = {
+            "registry.yaml": "applications: [pay, kafka]",
+            "application.yml": f"price: {price}\nspring.config.import: lib/tax.yml",
+            "lib/tax.yml": f"tax: {price}",
+            "kafka.yml": f"topic: {price}",
+            **more,
+        }
+        await agent.ok("PUT release/apply", body={"Files": files, "Repository": "a", "Now": True})
+
+    async def values(prefix: str = "") -> list[object]:
+        sources = (await agent.ok(f"{GET}{prefix}/{names}/prod"))["propertySources"]
+        merged = ChainMap(*(each["source"] for each in sources))
+        return [merged.get(name) for name in ("price", "tax", "fee", "topic")]
+
+    await apply(100)
+    await apply(1, **{"application-prod.yml": "fee: 1"})
+    assert await values() == [1, 1, 1, 1]
+    await agent.ok("PUT release/apply", body={"Rollback": {"Application": "pay"}})
+    for name in "pay", "kafka":
+        await agent.register("n1", name)
+    assert await values() == await values("/instance=pay") == [100, 100, None, 1]
+    assert await values("/instance=kafka") == [1, 1, 1, 1]

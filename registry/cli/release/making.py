@@ -26,7 +26,9 @@ from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.holds import has_newer_correction, hold_advice
 from registry.cli.release.outcomes import (
     REFUSED,
+    UNFINISHED,
 )
+from registry.cli.release.overtaking import is_in_ci, overtaken_error
 from registry.cli.release.plans import print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import (
     REASON,
@@ -69,6 +71,11 @@ _OF_DIRECTORY = (
     Flag("app", "Release to this application only.", repeat=True, metavar="name"),
     switch("prune", "Remove applications that the files no longer have, and allow empty results."),
     switch("take-over", "Move applications here that belong to another repository."),
+    switch(
+        "force",
+        "With -prune and -app, remove an application that has secrets or instances. Where CI is "
+        "set, release a commit that a later release has overtaken.",
+    ),
     *_TERMS,
     FORMAT,
 )
@@ -156,6 +163,7 @@ def apply(call: Invocation) -> int:
     rolls it back. The command waits for that. The first exit status that applies counts: 1 if it is
     refused or stopped for an application, 3 if it is rolled back or held, 4 if it waits for
     approval or is paused or replaced, and 5 if it is served although no instance could try it.
+    Where the variable CI is set, a commit that a later release has overtaken exits with 4.
 
     $ registry release apply config/ -m "Raise the pool size"
     $ registry release apply config/ -m "New database" -steps=zone:a,50% -bake=5m
@@ -164,6 +172,10 @@ def apply(call: Invocation) -> int:
         raise UsageError("Missing -m with the reason for the release")
     body, answer = _plan_directory(call, {"Message": call["m"]})
     found = answer.value
+    is_guarded = is_in_ci() and not call["force"]
+    if is_guarded and (error := overtaken_error(call, body["Commit"], found)):
+        print(screen.plain(error), file=sys.stderr)
+        return UNFINISHED
     review(call, found)
     # An empty -base is probably a script's unset variable.
     if found.changed and "base" in call.flags.given and not call["base"]:
@@ -263,7 +275,13 @@ def unset(call: Invocation) -> int:
     return _override(call, "Unset", [{**scope, "Name": name} for name in names])
 
 
-@command("release remove [options] REPOSITORY", REASON, FORMAT, flags_anywhere=True)
+@command(
+    "release remove [options] REPOSITORY",
+    switch("force", "Also remove applications that have secrets or instances."),
+    REASON,
+    FORMAT,
+    flags_anywhere=True,
+)
 def remove(call: Invocation) -> int:
     """Stops serving a repository with all its applications. `release status` lists repositories.
 
@@ -271,7 +289,7 @@ def remove(call: Invocation) -> int:
     """
     name = call.only_argument("REPOSITORY")
     body = {"Remove": name, "Message": call["m"] or screen.excerpt(f"Remove {name}")}
-    outcome = apply_plan(call, body)
+    outcome = apply_plan(call, body | {"Force": call["force"]})
     if outcome.value.applications or call.wants_json:
         return report(call, outcome, waits=False)
     screen.say(f"Success! Release {outcome.value.number} has removed the repository {name}")
@@ -350,5 +368,6 @@ def _plan_directory(
         "Only": call["app"],
         "Prune": call["prune"],
         "TakeOver": call["take-over"],
+        "Force": call["force"] and call["prune"],
     }
     return _send_directory(call, "plan", directory, fields, ReleasePlanObject)

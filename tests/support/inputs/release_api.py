@@ -42,3 +42,11 @@ async def follow(agent: Guarded, app: str, node: str = "n1") -> None:
     """Register an instance that follows changes and never takes one, so a rollout keeps running."""
     await agent.register(node, app)
     await agent.ok(f"PUT appconfig/{app}/running", body={"Instance": app, "Node": node})
+
+
+async def report(agent: Guarded, profiles: str, app: str = "web") -> None:
+    """Register an instance that reports these profiles."""
+    await agent.register("n1", app)
+    body = {"Instance": app, "Node": "n1", "Profiles": profiles.split(",")}
+    await agent.ok(f"PUT appconfig/{app}/running", body=body)
+    await agent.until(f"release/status/{app}", lambda it: it["Instances"][0].get("Profiles"))

@@ -332,7 +332,7 @@ _RELEASES = [
                 "Files": {"<app>/default.yaml": ""},
                 "Repository": "<app>",
             },
-            {"Remove": "<app>"},
+            {"Remove": "<app>", "Force": True},
         )
     ),
     AccessRow("PUT /v1/release/init", "", {"Files": canaries.FILES}, allowed=403),  # no rule at all
@@ -346,7 +346,7 @@ _RELEASES = [
             {"Set": [canaries.PASSWORD], "Now": True},
         )
     ),
-    AccessRow(_APPLY, _OWNER, {"Remove": "<app>"}, consumes=True),
+    AccessRow(_APPLY, _OWNER, {"Remove": "<app>", "Force": True}, consumes=True),
 ]
 
 _KEYRING = "/v1/operator/keyring"

@@ -91,6 +91,8 @@ OTHER_ROOTS: dict[str, Any] = {
 _KINDS = ("bytes", "table", "row", "command", "query", "call", "options", "envelope")
 _STORED = ("table", "row")
 _UNCHECKED = ("bytes", "envelope")
+#: The level of these bytes is checked, because `Prepared.objects_level` repeats it beside them.
+_CHECKED_BYTES = ("bytes of a revision", "bytes of a tree")
 #: These are never on a disk. Commands are, in the log.
 _ONLY_SENT = ("query", "call", "options", "envelope")
 
@@ -115,6 +117,10 @@ _SIXTEENTH_FIELD = (
 )
 
 _LABEL = re.compile(r"@[\w#]+")
+
+
+def _kind_at(place: str, kind: str) -> str:
+    return "table" if place.startswith(_CHECKED_BYTES) else kind
 
 
 class Shape(NamedTuple):
@@ -346,7 +352,7 @@ class _Comparison:
                 yield from self._of_removal(inner, kind)
             elif name in old.fields:
                 yield from self._of_types(inner, kind, old.fields[name], new.fields[name])
-            elif error := self._addition_error(kind, label, name):
+            elif error := self._addition_error(_kind_at(place, kind), label, name):
                 yield inner, error
 
     def _of_removal(self, place: str, kind: str) -> Iterator[tuple[str, str]]:

@@ -49,7 +49,7 @@ CLIENT_FLAGS = {
     "tls-server-name",
 }  # fmt: skip
 TERMS = "bake grace now steps timeout"
-OF_DIRECTORY = f"app format prune repository take-over {TERMS}"
+OF_DIRECTORY = f"force app format prune repository take-over {TERMS}"
 SIDECAR_FLAGS = (
     "address cache cache-dir check command-timeout file flat format health health-interval "
     "instance mode node out port profile register reload settle wait service expand"
@@ -212,7 +212,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "release plan": (OF_DIRECTORY, SERVER_FLAGS),
     "release promote": ("m release", SERVER_FLAGS),
     "release purge": ("m", SERVER_FLAGS),
-    "release remove": ("format m", SERVER_FLAGS),
+    "release remove": ("force format m", SERVER_FLAGS),
     "release resume": ("detach force m", SERVER_FLAGS),
     "release rollback": ("detach format m now release to", SERVER_FLAGS),
     "release set": (f"format m profile secret json keep-own force detach {TERMS}", SERVER_FLAGS),

@@ -8,7 +8,7 @@ import posixpath
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.paths import Role
 from registry.features.appconfig.files.policy import Terms
+from registry.values.fields.levels import Since
 
 MANIFEST: Final = "registry.yaml"
 #: The profile that is active when a reader names none.
@@ -76,6 +77,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     prefers_first_file: bool = False
     #: Pairs of a profile and the profiles that it activates. The group "" is always active.
     groups: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    listed_profiles: Annotated[tuple[str, ...], Since(7)] = ()  # `profiles` of the manifest
 
     @property
     def profiles(self) -> list[str]:
@@ -159,7 +161,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         named = {"", *profiles}
         candidates = defaultdict(list)
         for file in (each for each in self.files if each.name and each.profile in named):
-            for name in _names_for(file.name, profiles):
+            for name in names_for(file.name, profiles):
                 candidates[name].append(file)
         found = {}
         # A release calls this for each profile. So search only among a name's own candidates.
@@ -183,7 +185,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.prefers_first_file and path.endswith(SPRING_SUFFIXES)
 
 
-def _names_for(name: str, profiles: Sequence[str]) -> set[str]:
+def names_for(name: str, profiles: Sequence[str]) -> set[str]:
     """Return the names under which `find_file` considers a file that is named `name`."""
     names = {name}
     for profile in (each for each in profiles if each in name):

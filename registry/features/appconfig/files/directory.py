@@ -186,6 +186,7 @@ def _tree(
             name: (rollout.terms_of(name), rollout.approval_of(name))
             for name in ("", *rollout.applications)
         },
+        listed_profiles=tuple(sorted(set(manifest.profiles))),
     )
     _validate_claims(tree)
     return tree
@@ -209,7 +210,14 @@ def _validate_claims(tree: Tree) -> None:
             f"{MANIFEST}: `approval` can guard only applications that are named. List each "
             "of them under `applications:`, without *"
         )
-    for name in tree.policies:
+    for name, (_, approval) in tree.policies.items():
+        # Spring also serves `pay-prod.yml` to the names `pay-prod` and `*`, which nobody approves.
+        if name and approval and tree.is_spring and tree.is_claimed(f"{name}-"):
+            raise InvalidInput(
+                f"{MANIFEST}: `approval` cannot guard {name}, because the repository also serves "
+                f"its files under names such as {name}-prod. List each application under "
+                "`applications:`, without *"
+            )
         if name and not tree.is_claimed(name):
             raise InvalidInput(f"{MANIFEST}: rollout names {name!r}, which has no files")
 

@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -12,6 +12,7 @@ from registry.features.appconfig.files.activation import ALWAYS, Condition, join
 from registry.features.appconfig.files.content import DEFAULT, Content, File, Layer
 from registry.features.appconfig.files.paths import Place, stem_of
 from registry.features.appconfig.files.policy import Terms
+from registry.values.fields.levels import Since
 
 #: As a claim, "*" covers all application names. In Spring's layout, a client that asks as the
 #: application "*" can fetch every file unparsed.
@@ -51,6 +52,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     positions: dict[str, tuple[int, ...]] = {}
     #: The rollout terms and the approval policy of each application. The key "" is the default.
     policies: dict[str, tuple[Terms, tuple[str, ...]]] = {}
+    listed_profiles: Annotated[tuple[str, ...], Since(7)] = ()  # `profiles` of the manifest
 
     @property
     def files(self) -> tuple[File, ...]:
@@ -62,6 +64,11 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return the digests of the files and documents that the tree refers to."""
         documents = {part.digest for parts in self.parsed.values() for part in parts}
         return sorted(documents.union(each.digest for each in self.by_path.values()))
+
+    @property
+    def profiles(self) -> set[str]:
+        """The profiles that the manifest lists, or that the path of a file names."""
+        return {*self.listed_profiles, *(each.profile for each in self.places)} - {""}
 
     def is_claimed(self, name: str) -> bool:
         prefixes = tuple(each[:-1] for each in self.claims if each.endswith(ANY))
@@ -98,6 +105,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             approval=approval,
             prefers_first_file=self.is_spring,
             groups=tuple(groups.items()),
+            listed_profiles=() if self.is_spring else self.listed_profiles,
         )
 
     def _file(self, place: Place) -> File:

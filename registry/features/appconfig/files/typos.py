@@ -3,15 +3,45 @@
 Digits never count, because `eu12`, `eu21` and `eu2` are three ordinary names.
 """
 
+from typing import Final
+
+_LETTERS_MIN: Final = 4
+
 
 def is_application_typo(name: str, known: str) -> bool:
     """Whether two different names differ only by case, or by two swapped letters."""
     return name != known and (name.lower() == known.lower() or bool(_swap_distance(name, known)))
 
 
+def is_profile_typo(name: str, known: str) -> bool:
+    """Whether a name is the known name in another case, or with a slip inside a longer name.
+
+    Short names are often alike on purpose, as `de` and `dev` are.
+    """
+    if name.lower() == known.lower():
+        return name != known
+    return len(known) >= _LETTERS_MIN and (
+        _swap_distance(name, known) == 1 or _lacks_letter(name, known, range(1, len(known) - 1))
+    )
+
+
+def is_parameter_typo(name: str, known: str) -> bool:
+    """Whether a name has one letter too few or too many, or two neighbours swapped."""
+    pairs = (name, known), (known, name)
+    has_slip = any(_lacks_letter(short, long, range(len(long))) for short, long in pairs)
+    return has_slip or _swap_distance(name, known) == 1
+
+
+def _lacks_letter(short: str, long: str, places: range) -> bool:
+    return len(short) + 1 == len(long) and any(
+        long[at].isalpha() and (long[:at] + long[at + 1 :]).lower() == short.lower()
+        for at in places
+    )
+
+
 def _swap_distance(first: str, second: str) -> int:
     """Return how far apart the two letters are whose swap gives the other name, or 0."""
-    if len(first) != len(second) or not first.isascii():
+    if len(first) != len(second) or not (first + second).isascii():
         return 0
     first, second = first.lower(), second.lower()
     match [at for at in range(len(first)) if first[at] != second[at]]:

@@ -2,7 +2,10 @@
 
     proposals     what a client asks for, and the plan that it gets. Start here
     preparing     the leader's step, which turns a proposal into a command
-    drafting      what each kind of proposal wants for each application, and who may ask for it
+    drafting      what a proposal of files wants for each application, and who may ask for it
+    assigning     the same for overrides and secrets
+    rolling_back  the same for a rollback, and which releases it ends
+    approvals     refuses an approval policy that would guard nothing
     drafts        the result of drafting, and what the log gets of it
     claims        which applications belong to a repository
     history       what an application was served before
@@ -11,6 +14,8 @@
     judging       stops an application, or plans its rollout
     uploads       in the sandbox: reads the files of a proposal
     comparing     in the sandbox: merges and validates an application, before and after
+    effects       in the sandbox: types the values of a `set`, and judges its result
+    remains       in the sandbox: what later files keep of a rolled-back change
     differences   in the sandbox: how single files have changed
     applying      the command that stores a release
     retention     which releases are removed to make room, and the purge of one

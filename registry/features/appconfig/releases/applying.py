@@ -130,6 +130,9 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     guards: Annotated[dict[str, str], Since(4)] = {}
     #: Without it, a rollback ends all releases that wait for approval.
     rejection: Annotated[Rejection | None, Since(7)] = None
+    #: The feature level that a tree or a revision needs, if any. Servers do not look into the
+    #: bytes of `objects`, so each later level needs a field like this.
+    objects_level: Annotated[int, Since(7)] = 0
 
 
 class Outcome(msgspec.Struct, frozen=True):

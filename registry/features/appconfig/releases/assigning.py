@@ -1,10 +1,13 @@
 """Drafts a release that sets or drops overrides and secrets."""
 
+import re
 import uuid
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from registry.characters import is_printable
@@ -29,6 +32,7 @@ from registry.features.appconfig.store.objects import (
     Stored,
     get_tree,
 )
+from registry.features.appconfig.store.profiles import typo_text, typos_in
 from registry.features.appconfig.store.repositories import (
     REPOSITORIES,
 )
@@ -113,8 +117,6 @@ async def _assigned(
             continue
         if len(value.encode()) > VALUE_BYTES_MAX:
             raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
-        if old and old.secret and not each.is_secret:
-            raise InvalidInput(f"{where} is a secret: use -secret")
         overrides[target] = await make(each, value)
     return replace(draft.base, overrides=tuple(overrides.values()))
 
@@ -134,6 +136,33 @@ def _validate_targets(
     # A secret may come before the first release of files, whose schema may require that secret.
     if not (draft.base.content.files or all(each.is_secret for each in values)):
         raise NotFound(f"there is no configuration for {app}: release its files first")
+    for typo in typos_in(draft.base, {each.profile for each in values} - {""}):
+        raise InvalidInput(typo_text(app, *typo))
+    dropped = {(each.profile, each.name) for each in assignments if each.value is None}
+    secrets = draft.secret_targets - dropped | {
+        (it.profile, it.name) for it in values if it.is_secret
+    }
+    by_name = {_plain_name(name): (profile, name) for profile, name in sorted(secrets)}
+    for each in (it for it in values if by_name and not it.is_secret):
+        if known := min(by_name.keys() & map(_plain_name, _names_in(each)), default=""):
+            profile, name = by_name[known]
+            raise InvalidInput(f"{name} in {app} ({scope_of(profile)}) is a secret: use -secret")
+
+
+def _plain_name(name: str) -> str:
+    """Give `db.password`, `Db:Password` and `DB_PASSWORD` one spelling."""
+    return re.sub(r"[\W_]", "", name).lower() or name
+
+
+def _names_in(assignment: Assignment) -> list[str]:
+    """Return the assignment's name, and the names within its value if that is a JSON mapping."""
+    found: list[tuple[str, object]] = [(assignment.name, None)]
+    with suppress(msgspec.DecodeError, RecursionError):
+        found = [(assignment.name, msgspec.json.decode((assignment.value or "")[:VALUE_BYTES_MAX]))]
+    for name, value in found:
+        if isinstance(value, dict):
+            found += ((f"{name}.{key}", each) for key, each in value.items())
+    return [name for name, _ in found]
 
 
 def _meant_application(attempt: Attempt, draft: AppDraft, reader: Reader) -> str:

@@ -3,7 +3,6 @@
 The functions run in the sandbox, and only there import parsers.
 """
 
-import re
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -18,6 +17,7 @@ from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.files.content import DEFAULT, FileLevels
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Change
+from registry.features.appconfig.store.profiles import approved_sets
 from registry.features.appconfig.store.revisions import Override, Profiles, Revision, label_of
 from registry.values.fields.levels import Since
 
@@ -33,7 +33,6 @@ ERRORS_MAX: Final = 10
 #: Instances report their active profiles. At most this many distinct sets of profiles are compared
 #: for one application; the configuration of any further set is assumed to have changed.
 REPORTED_MAX: Final = 64
-_LIST_INDEX: Final = re.compile(r"\[\d+\]")
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -277,12 +276,15 @@ def file_values(case: Case) -> list[bytes | None]:
 
 
 def needs_approval(case: Case) -> bool:
-    """Whether the release changes the approval policy, or a configuration that it protects."""
+    """Whether the release changes the approval policy, or a configuration that it protects.
+
+    `case.reported` has the further sets of profiles that it protects.
+    """
     policy = case.new.content.approval
     merger = Merger(case)
     if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
         return True
-    listed = (tuple(name for name in each.split(",") if name != DEFAULT) for each in policy)
+    listed = dict.fromkeys((*approved_sets(case.new.content), *case.reported))
 
     def guarded(revision: Revision, profiles: Profiles) -> object:
         # Include hidden secrets, and the values that secrets hide. A rollback needs no approval,
@@ -308,33 +310,10 @@ def differs(case: Case) -> bool:
         files = merger.files_alone(revision, profiles)
         return files.identity, {each.target: each.value for each in plain}
 
-    return any(seen(case.old, each) != seen(case.new, each) for each in _used_profiles(case))
+    return any(seen(case.old, each) != seen(case.new, each) for each in profiles_to_compare(case))
 
 
-def rolled_back(earlier: Case | None, later: Case) -> list[str]:
-    """Return the settings and whole files where the later files keep a change of the earlier ones.
-
-    Both cases begin at the served files. Without the earlier files, every difference counts.
-    """
-    first, second = Merger(earlier or later), Merger(later)
-    kept = set[str]()
-    for profiles in later.reported or {*_used_profiles(later), *_used_profiles(earlier or later)}:
-        served, new = (_joined(second.result(it, profiles)) for it in (later.old, later.new))
-        bad = _joined(first.result(earlier.new, profiles)) if earlier else new
-        kept.update(it for it in served | new if served.get(it) != new.get(it) == bad.get(it))
-    return sorted({each.lstrip("\0") for each in kept})
-
-
-def _joined(result: Result) -> dict[str, dict[str, object]]:
-    """Group the values by setting, so that `a[0]` and `a[1]` of a properties file are one list."""
-    found: dict[str, dict[str, object]] = {}
-    for name, value in result.values().items():
-        setting = name if name.startswith("\0") else _LIST_INDEX.split(name)[0]
-        found.setdefault(setting, {})[name] = value
-    return found
-
-
-def _used_profiles(case: Case) -> Iterable[Profiles]:
+def profiles_to_compare(case: Case) -> Iterable[Profiles]:
     possible = {(), *configurations(case.old), *configurations(case.new), *_combinations(case)}
     return case.reported or possible
 

@@ -20,6 +20,7 @@ from registry.features.appconfig.files.content import (
 from registry.features.appconfig.files.tree import ANY, Released, Tree
 from registry.features.appconfig.releases import comparing, uploads
 from registry.features.appconfig.releases.applying import Rejection
+from registry.features.appconfig.releases.approvals import validate_approved_names
 from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.proposals import Plan, Proposal
@@ -56,8 +57,10 @@ from registry.state.acl.declarations import validate_stored
 from registry.state.level import state_level
 from registry.storage.store import Reader, Snapshot
 from registry.storage.throttled import ThrottledReader
+from registry.values.text.quote import first_few
 
 REPOSITORY_CHARACTERS_MAX: Final = 256
+_LOSSES_SHOWN_MAX: Final = 20
 #: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
 
@@ -140,7 +143,7 @@ class Attempt:
     def rejection(self) -> Rejection | None:
         """Return what a rollback does to the releases that wait for approval."""
         draft = self.draft.apps.get(self.proposal.rollback)
-        if draft is None or draft.ends_waiting:
+        if draft is None or not self.has_level_7:
             return None
         name = signature_of(self.snapshot, self.permissions.accessor)
         return Rejection(draft.app, tuple(each.number for each in draft.rejected), name)
@@ -173,7 +176,9 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     plan.warnings += parsed.warnings
     head = await attempt.read(lambda reader: last_commit(reader, attempt.proposal.repository))
     attempt.draft.is_by_hand = head is not None and head.plugin != attempt.sender
-    await attempt.read(_take_some if only else _take_all, attempt, parsed.tree)
+    tree = parsed.tree if attempt.has_level_7 else replace(parsed.tree, listed_profiles=())
+    await attempt.read(_take_some if only else _take_all, attempt, tree)
+    await attempt.read(validate_approved_names, parsed.tree, list(attempt.draft.apps.values()))
     return parsed.meanings
 
 
@@ -235,8 +240,8 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
             raise Conflict(
                 f"{app} may belong to another directory, because all directories without a name "
-                f"are the repository {UNNAMED}. Leave out -prune. To remove {app} with its "
-                f"secrets, apply again after that with -prune -app={app}"
+                f"are the repository {UNNAMED}. Leave out -prune. To remove {app}, "
+                f"apply again after that with -prune -app={app}"
             )
     broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
     kept = (app for app, row in ownership.rows.items() if row.keeps_valid_files)
@@ -329,13 +334,19 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree, reader: Reader)
     if attempt.proposal.prunes and not content.files and draft.old.content.files:
         draft.new = EMPTY
         draft.is_removal = True
+        is_named = attempt.proposal.only and attempt.proposal.is_forced
+        if not is_named and (losses := _losses(draft, reader)):
+            draft.removal_error = (
+                f"it has {losses}, so -prune does not remove it. To remove it for good, apply "
+                f"with -prune -app={draft.app} -force"
+            )
     elif not tree.is_claimed(draft.app):
         if may_list(attempt.permissions, draft.app):
             attempt.plan.unclaimed.append(draft.app)
     elif content != draft.old.content or (
         draft.pending and content != draft.pending_revision.content
     ):
-        draft.new = Revision(content, draft.base.overrides)
+        draft.new = replace(draft.old, content=content, overrides=draft.base.overrides)
         draft.files_number = 0
         if content.errors and not draft.current.has_row and draft.old == EMPTY:
             draft.row = None  # store no empty revision, so that readers see the file's error
@@ -375,6 +386,20 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
         else:
             draft.new = EMPTY
             draft.is_removal = True
+    removed = (each for each in attempt.draft.apps.values() if each.is_removal)
+    used = [f"{each.app} has {text}" for each in removed if (text := _losses(each, reader))]
+    if used and not attempt.proposal.is_forced:
+        raise Conflict(
+            f"nothing was removed, because {first_few(used, _LOSSES_SHOWN_MAX)}. A removal cannot "
+            f"be rolled back. If you mean it, run `registry release remove {name} -force`"
+        )
+
+
+def _losses(draft: AppDraft, reader: Reader) -> str:
+    """Say what makes the removal of an application more than tidying up; "" if nothing does."""
+    has_instances = any(has_service(reader, it) for it in member_services(reader, draft.current))
+    has_secrets = draft.secret_targets or any(each.secret for each in draft.old.overrides)
+    return " and ".join(["secrets"] * bool(has_secrets) + ["instances"] * has_instances)
 
 
 def validate_repository(name: str) -> None:

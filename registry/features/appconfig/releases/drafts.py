@@ -25,7 +25,7 @@ from registry.features.appconfig.rollouts.queueing import queued_rollouts
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import unfinished_rollout
 from registry.features.appconfig.store.current import Current, current_of, revision_of
-from registry.features.appconfig.store.edits import Edit, surviving
+from registry.features.appconfig.store.edits import Edit, Target, surviving
 from registry.features.appconfig.store.objects import (
     Stored,
     encode_object,
@@ -38,6 +38,7 @@ from registry.features.appconfig.store.repositories import Repository
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.secrets import SECRETS_MAX
 from registry.storage.store import Reader
+from registry.values.fields.levels import need_of
 
 #: The size limit of an encoded revision. Reading a configuration decodes one on the event loop.
 REVISION_BYTES_MAX: Final = 512 << 10
@@ -68,12 +69,13 @@ class AppDraft(msgspec.Struct):
     row: Current | None
     new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
+    removal_error: str = ""  # why the removal is stopped
     rollback_of: int = 0
     needs_approval: bool = True  # False skips the approval policy
     edit: Edit = Edit()  # the parts of `new` that the proposal sets
     queue: list[Rollout] = msgspec.field(default_factory=list)  # the other queued releases
     ends_waiting: bool = False  # whether a rollback ends all releases that wait for approval
-    #: If not, the waiting releases that it ends.
+    #: The waiting releases that it ends, from feature level 7 on.
     rejected: list[Rollout] = msgspec.field(default_factory=list)
 
     # The outcome, which `judging.Judge` fills in
@@ -123,6 +125,13 @@ class AppDraft(msgspec.Struct):
     def unfinished_edits(self) -> list[Edit]:
         """The changes that are being rolled out, or are queued."""
         return [*self.running_edits, *(each.edits[0] for each in self.queue)]
+
+    @property
+    def secret_targets(self) -> set[Target]:
+        """The secrets that the application has, or that an unfinished release sets."""
+        overrides = *self.base.overrides, *self.pending_revision.overrides
+        queued = (target for each in self.queue for target in each.edits[0].secrets)
+        return {each.target for each in overrides if each.secret}.union(queued)
 
     @property
     def carried_edits(self) -> tuple[Edit, ...]:
@@ -232,6 +241,7 @@ class Draft:
             holds={it.app: it.hold_cause for it in apps if it.hold_cause is not None},
             guards={it.app: it.guarded_by for it in apps if it.guarded_by is not None},
             objects=new,
+            objects_level=store.level,
             size_bytes=sum(sizes),
             overruled={each.app: each.edit for each in apps if each.overrules_queue},
             set_aside=tuple(each.app for each in apps if each.sets_aside),
@@ -244,6 +254,7 @@ class _Packer(msgspec.Struct):
     objects: dict[str, Stored]
     used: set[str] = msgspec.field(default_factory=set)
     parts: int = 0
+    level: int = 0  # see `Prepared.objects_level`
 
     def add(self, value: Revision | Tree) -> str:
         """Encode a revision or tree, add it to `objects`, and return its id.
@@ -251,6 +262,8 @@ class _Packer(msgspec.Struct):
         Raises `InvalidInput` if it, or the release so far, is too large.
         """
         object_id, raw = encode_object(value)
+        if (level := need_of(value).level) > 1:
+            self.level = max(self.level, level)
         if isinstance(value, Revision):
             _validate_size(value, len(raw))
         self.parts += len(parts := value.parts)

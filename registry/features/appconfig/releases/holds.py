@@ -214,7 +214,7 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
         raise Conflict(f"{hold_text(app, current.held_by)}. {_NO_FILES.format(app=app)}")
     if is_new:
         draft.edit = Edit(has_files=True)
-        draft.new = Revision(newest.content, draft.base.overrides)
+        draft.new = replace(draft.old, content=newest.content, overrides=draft.base.overrides)
         draft.files_number = newest.number
     if current.held_by:
         draft.hold_cause = ""

@@ -32,7 +32,8 @@ from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.rollouts.setbacks import last_setback
 from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.objects import get_revision
-from registry.features.appconfig.store.revisions import EMPTY, Revision
+from registry.features.appconfig.store.profiles import is_guarded, typo_text, typos_in
+from registry.features.appconfig.store.revisions import EMPTY, Profiles, Revision
 from registry.features.appconfig.store.rights import may_read_folder
 from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
@@ -68,6 +69,8 @@ class Judge:
         """
         if draft.new is not None and draft.new.content.errors:
             self._stop(draft, "broken", draft.new.content.errors)
+        elif draft.removal_error:
+            self._stop(draft, "invalid", [draft.removal_error])
         elif self.attempt.dequeued and draft.new is not None:
             await self._judge_change(draft, draft.new)
         elif draft.queue and (queued := await self.attempt.read(self._queued_already, draft)):
@@ -161,6 +164,13 @@ class Judge:
         if has_files and not all(each.secret for each in new.overrides):
             case = replace(await attempt.read(self._case, draft, new), old=new)
             draft.new = new = await in_sandbox(attempt.tenant, comparing.without_contained, case)
+        if has_files and attempt.has_level_7 and new.content != draft.old.content:
+            draft.new = new = replace(new, is_strict=True)
+        if typo := await attempt.read(_refused_instance, draft, new):
+            if not proposal.rollback:
+                self._stop(draft, "invalid", [f"a running instance would be refused: {typo}"])
+                return
+            draft.new = new = replace(new, is_strict=False)  # nothing may stop a rollback
         case = await attempt.read(self._case, draft, new)
         is_shown = await attempt.read(attempt.may_show, draft)
         room_bytes = self.room_bytes if is_shown else 0
@@ -230,7 +240,7 @@ class Judge:
         if found.errors:
             self._stop(draft, "invalid", found.errors)
         elif found.emptied and not proposal.prunes:
-            remedy = "if you mean it, run `registry release apply -prune`"
+            remedy = f"if you mean it, run `registry release apply -prune -app={draft.app}`"
             text = f"it would have no values left ({found.emptied[0]}): {remedy}"
             self._stop(draft, "empty", [text])
         else:
@@ -296,7 +306,10 @@ class Judge:
         for before, after in pairs:
             if before.content.approval or after.content.approval:
                 case = await attempt.read(attempt.draft.case, draft.app, before, after)
-                if await in_sandbox(attempt.tenant, comparing.needs_approval, case):
+                guarded = await attempt.read(_guarded_sets, case)
+                if len(guarded) > comparing.REPORTED_MAX or await in_sandbox(
+                    attempt.tenant, comparing.needs_approval, replace(case, reported=guarded)
+                ):
                     return True
         return False
 
@@ -360,6 +373,20 @@ class Judge:
                 gaps=list(rollout.gaps),
             )
         )
+
+
+def _refused_instance(draft: AppDraft, new: Revision, reader: Reader) -> str:
+    """Return why the new revision would refuse a profile that an instance is served now, or ""."""
+    running = sorted({name for each in reported_profiles(reader, draft.app) for name in each})
+    typos = dict(typos_in(new, running)).items() - dict(typos_in(draft.old, running)).items()
+    return typo_text(draft.app, *min(typos)) if typos else ""
+
+
+def _guarded_sets(case: Case, reader: Reader) -> list[Profiles]:
+    """Return the sets of profiles that instances report, and that include an approved set."""
+    contents = case.old.content, case.new.content
+    reported = reported_profiles(reader, case.app)
+    return [each for each in reported if any(is_guarded(it, each) for it in contents)]
 
 
 def _values_of(revision: Revision) -> object:

@@ -272,7 +272,7 @@ def _excuse_earlier_stops(attempt: Attempt) -> None:
     for each in stopped:
         app = each.application
         new = draft.apps[each.application].new
-        if new and new.content == draft.old_tree.content_of(app):
+        if new and new.content.files and new.content == draft.old_tree.content_of(app):
             plan.warnings.append(f"{app} is already stopped: {each.reason}")
         else:
             plan.stopped.append(each)

@@ -6,8 +6,10 @@ because an edit that looks like a correction may keep the mistake.
 
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from registry.features.appconfig.files.content import Content
-from registry.features.appconfig.releases import comparing
+from registry.features.appconfig.releases import comparing, remains
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.history import served_releases
@@ -30,7 +32,7 @@ _NAMED_MAX: Final = 3
 class Remaining(NamedTuple):
     """The names of the settings and whole files that count as rolled back."""
 
-    unchanged: list[str]  # they have exactly a rolled-back value
+    unchanged: list[str]  # all of a rolled-back change is still there
     uncertain: list[str]  # all differences, if some rolled-back files are no longer stored
 
     def __bool__(self) -> bool:
@@ -46,14 +48,22 @@ class Remaining(NamedTuple):
 async def remaining_in(attempt: Attempt, draft: AppDraft, files: Content) -> Remaining:
     served = Revision(draft.old.content)
     later = await attempt.read(attempt.case_in_use, draft, served, Revision(files))
+    later = await attempt.read(_with_whole_files, attempt, later)
     unchanged, uncertain = set[str](), set[str]()
     for each in await attempt.read(_rolled_back_files, draft.current):
         earlier = None
         if each.files:
             earlier = await attempt.read(attempt.draft.case, draft.app, served, Revision(each))
-        names = await in_sandbox(attempt.tenant, comparing.rolled_back, earlier, later)
+            earlier = await attempt.read(_with_whole_files, attempt, earlier)
+        names = await in_sandbox(attempt.tenant, remains.rolled_back, earlier, later)
         (unchanged if earlier else uncertain).update(names)
     return Remaining(sorted(unchanged), sorted(uncertain - unchanged))
+
+
+def _with_whole_files(attempt: Attempt, case: comparing.Case, reader: Reader) -> comparing.Case:
+    """Add the text of all whole files. A reader may get another file although no file changes."""
+    digests = {it.digest for each in (case.old, case.new) for it in each.content.files if it.name}
+    return replace(case, objects=case.objects | attempt.draft.packed(digests, reader))
 
 
 def _rolled_back_files(current: Current, reader: Reader) -> list[Content]:

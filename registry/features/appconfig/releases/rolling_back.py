@@ -37,6 +37,8 @@ async def draft_rollback(attempt: Attempt) -> None:
     attempt.validate_rollback_right(proposal.rollback)
     draft = await attempt.read(attempt.load, proposal.rollback)
     attempt.plan.undoes = undone = _undone_release(attempt, draft)
+    if draft.waiting and undone == proposal.rollback_to == draft.current.number:
+        attempt.plan.undoes = undone = draft.waiting[0].number  # the served release stays
     is_rejection = any(each.number == undone for each in draft.waiting)
     # Below level 7, `apply` lets a rollback end all releases that wait for approval, or none.
     draft.ends_waiting = not attempt.has_level_7 or proposal.rollback_to == draft.current.number > 0
@@ -112,7 +114,9 @@ async def _draft_return(attempt: Attempt, draft: AppDraft) -> Revision:
     plain = {each.target: each for each in target.revision.overrides if not each.secret}
     secrets = {each.target: each for each in old.overrides if each.secret}
     content = replace(target.revision.content, approval=old.content.approval)
-    draft.new = Revision(content, tuple((plain | secrets).values()))
+    draft.new = replace(
+        target.revision, content=content, overrides=tuple((plain | secrets).values())
+    )
     draft.needs_approval = before is None or before.number != target.number
     draft.rollback_of = target.rollback_of or target.number
     draft.files_number = target.files_number
@@ -146,7 +150,7 @@ def describe_rollback(attempt: Attempt, reader: Reader) -> None:
         ended.update([pending.number] * draft.ends_pending)
     elif draft.ends_pending or draft.remainder:
         ended.update(it.number for it in draft.running_edits if not surviving([it], draft.edit))
-    if not draft.ends_waiting:
+    if attempt.has_level_7:
         draft.rejected = [each for each in draft.waiting if each.number in ended]
     for each in rollouts_of(reader, draft.app) if draft.rollback_of else ():
         is_served = each.state.is_published and not each.is_withdrawn

@@ -121,7 +121,8 @@ class ReleaseBody(DirectoryBody, frozen=True):
     `Now` skips the rollout.
 
     `Set` is refused if a profile that it names would keep another value, unless `KeepOwn` is set.
-    It needs `Force` for a new application whose name looks like a typo.
+    It needs `Force` for a new application whose name looks like a typo. An application with
+    secrets or instances is removed only with `Force`, and by `Prune` only if it is in `Only`.
     """
 
     repository: _Name = "default"
@@ -152,8 +153,8 @@ class ReleaseBody(DirectoryBody, frozen=True):
             raise InvalidInput("Only, Prune and TakeOver need files")
         if has_files and self.resume:
             raise InvalidInput("Resume releases stored files: send no files with it")
-        if self.force and not (self.resume or self.set):
-            raise InvalidInput("Force needs Resume or Set")
+        if self.force and not (self.resume or self.set or self.remove or self.prune):
+            raise InvalidInput("Force needs Resume, Set, Remove or Prune")
         if self.keep_own and not self.set:
             raise InvalidInput("KeepOwn needs Set")
         if self.rollout and (self.now or self.rollback or self.remove):

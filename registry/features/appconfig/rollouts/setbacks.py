@@ -19,6 +19,8 @@ def last_setback(app: str, reader: Reader) -> Rollout | None:
     """Return the rollout that last tried newer files than those served, if it was taken back."""
     served = current_of(reader, app).files_number
     for each in reversed(rollouts_of(reader, app)):
+        if each.is_removal and each.state.is_published:  # its history has begun again
+            break
         has_run = each.began_index and each.state is not State.REPLACED
         if each.files_number > served and (each.is_withdrawn or has_run):
             return each if each.is_withdrawn else None

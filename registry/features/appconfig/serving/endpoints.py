@@ -13,6 +13,7 @@ from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObje
 from registry.api_objects.variables import EXPANDED_HEADER
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
+from registry.features.appconfig.files.typos import is_parameter_typo
 from registry.features.appconfig.serving.missed_variables import valid_names
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import (
@@ -179,6 +180,9 @@ async def configuration(request: ApiRequest) -> ApiResponse:
             raise _NO_PAST.error(name)
         if name not in _OWN_NAMES and meant in _OWN_NAMES:
             raise _MISSPELT.error(name, meant)
+        for each in () if name in _OWN_NAMES else (_PROFILE.name, _INSTANCE.name):
+            if is_parameter_typo(name, each):
+                raise _MISSPELT.error(name, each)
     selection = Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
     )

@@ -21,14 +21,19 @@ from registry.features.appconfig.serving.reading import (
     Reading,
     read_configuration,
 )
-from registry.features.appconfig.serving.recording import DIGEST_CHARACTERS_MAX
+from registry.features.appconfig.serving.recording import (
+    DIGEST_CHARACTERS_MAX,
+    CheckReports,
+    Notice,
+    Outcome,
+)
 from registry.features.appconfig.serving.rendering import (
     SPRING,
     SPRING_SOURCES,
     VARIABLES,
     as_document,
 )
-from registry.features.appconfig.serving.reporting import Outbox
+from registry.features.appconfig.serving.reporting import Outbox, known_node
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
 from registry.features.appconfig.store.rights import folder_of
 from registry.http.api import ApiRequest
@@ -97,6 +102,19 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
         if instance and actor.options.datacenter == actor.agent.config.datacenter:
             await actor.run(keep)
 
+    async def has_instance(self, app: str, instance: str) -> bool:
+        actor = self._actor
+        selection = Selection.parse(app, (), instance)
+        self._require("key", app)
+        if not actor.declared().allows_all("service", "write"):
+            raise _undeclared("service:write on all services")
+        node = known_node(actor.agent, selection)
+        query = CheckReports(
+            app=app, node=actor.agent.node_name, notices=(Notice(instance, node=node),)
+        )
+        ((outcome, _),) = (await actor.fetch(query)).value
+        return outcome not in (Outcome.WAITING, Outcome.DENIED)
+
     def reports(self, app: str) -> Read[Sequence[InstanceReport]]:
         actor = self._actor
         app = Selection.parse(app, ()).app
@@ -145,6 +163,7 @@ def public_configuration(reading: Reading) -> Configuration:
         body=made.body,
         release=served.release,
         repository=served.repository,
+        files_release=served.files_release or served.release,
         digest=made.digest,
         has_secrets=made.has_secrets,
         warning=dict(reading.warning_headers).get(WARNING_HEADER, ""),

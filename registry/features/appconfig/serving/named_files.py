@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from registry.features.appconfig.documents.values import COST_OF_WHOLE
-from registry.features.appconfig.files.content import DEFAULT, MANIFEST, Content, File
+from registry.features.appconfig.files.content import DEFAULT, MANIFEST, Content, File, names_for
+from registry.features.appconfig.store.profiles import profiles_in
 
 _PLAIN_YAML: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./@-]*")
 
@@ -23,6 +24,14 @@ def find_named(content: Content, app: str, profiles: Sequence[str], name: str) -
     parsed = [it for it in content.files if not it.name and it.path in (name, f"{app}/{name}")]
     selected = content.selected_paths(profiles) if parsed else ()
     return max(parsed, key=lambda each: each.path in selected, default=None)
+
+
+def variant_profiles(content: Content, file: File) -> set[str]:
+    """Return the profiles for which a whole file would stand in for another, by its name alone."""
+    if file.profile or not (profiles := set(profiles_in(file.name))):
+        return set()
+    others = {each.name for each in content.files} - {file.name}
+    return {each for each in profiles if others & names_for(file.name, [each])}
 
 
 def not_whole_text(

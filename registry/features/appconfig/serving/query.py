@@ -16,6 +16,7 @@ from registry.features.appconfig.rollouts.storage import (
     Activity,
     Pin,
     activity_of,
+    get_rollout,
     pins_topic,
 )
 from registry.features.appconfig.serving.instances import (
@@ -24,7 +25,12 @@ from registry.features.appconfig.serving.instances import (
     is_on_other_host,
     with_ids,
 )
-from registry.features.appconfig.serving.named_files import find_named, missing_text, not_whole_text
+from registry.features.appconfig.serving.named_files import (
+    find_named,
+    missing_text,
+    not_whole_text,
+    variant_profiles,
+)
 from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
 from registry.features.appconfig.store.ambiguity import other_name_error
 from registry.features.appconfig.store.current import (
@@ -35,10 +41,16 @@ from registry.features.appconfig.store.current import (
     served_topics,
 )
 from registry.features.appconfig.store.objects import get_revision, packed_object
+from registry.features.appconfig.store.profiles import lacks_approval
 from registry.features.appconfig.store.reports import bucket_of
-from registry.features.appconfig.store.repositories import CLAIMS_TOPIC
+from registry.features.appconfig.store.repositories import CLAIMS_TOPIC, head_of, head_topic
 from registry.features.appconfig.store.revisions import Revision
-from registry.features.appconfig.store.rights import folder_of, may_read, prefix_of
+from registry.features.appconfig.store.rights import (
+    folder_of,
+    may_read,
+    prefix_of,
+    would_read_profile,
+)
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import CachePolicy, Query
 from registry.state.catalog.records import fold
@@ -46,7 +58,7 @@ from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
-from registry.values.fields.levels import Advisory
+from registry.values.fields.levels import Advisory, Since
 
 #: The most profiles in one request.
 PROFILES_MAX: Final = 32
@@ -112,6 +124,10 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     release_index: int = 0
     #: Names the requested profiles that select nothing.
     warning: Annotated[str, Advisory] = ""
+    #: The release from which the files come.
+    files_release: Annotated[int, Since(7)] = 0
+    #: Whether approval guards these profiles only for the instances that report them.
+    needs_report: Annotated[bool, Since(7)] = False
 
 
 class Choice(NamedTuple):
@@ -176,13 +192,19 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         revision = revision_of(reader, current) if canary is None else get_revision(reader, canary)
         if error := other_name_error(permissions, reader, current, self._spring_files(revision)):
             return 0, Served(status=403, problem=error)
-        found = self._find(permissions, reader, revision)
         unused = UnusedProfiles(permissions, self.app, revision)
+        if refusal := unused.refusal(self.profiles):
+            found = Served(status=422, problem=refusal)
+        else:
+            found = self._find(permissions, reader, revision, current.repository)
+        tried = get_rollout(reader, self.app, number) if is_canary else None
         served = replace(
             found,
             warning="" if found.problem else unused.warning(self.profiles),
             pinned={} if self.instance else {each.number: each.hashes for each in pins},
             release=number,
+            files_release=(tried or current).files_number,
+            needs_report=lacks_approval(revision, self.profiles),
             repository=current.repository,
             is_canary=is_canary,
             # 0 for other instances during a rollout, so that its steps wake only the canaries.
@@ -192,7 +214,10 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        served = served_topics(current_of(reader, self.app))
+        current = current_of(reader, self.app)
+        served = served_topics(current)
+        if self.file:  # the profiles of other applications decide who may read it
+            served += (head_topic(current.repository),)
         # The claims also decide about `other_name_error`.
         served = tuple(dict.fromkeys((*served, CLAIMS_TOPIC)))
         return (*served, pins_topic(self.app), *map(bucket_topic, self._buckets))
@@ -232,7 +257,9 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         elif found := find_named(content, self.app, self.profiles, self.file):
             yield found
 
-    def _find(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+    def _find(
+        self, permissions: Permissions, reader: Reader, revision: Revision, repository: str
+    ) -> Served:
         # Like Spring Cloud Config Server, a Spring repository answers for any name, even without
         # values.
         if not (revision.content.files or revision.content.prefers_first_file):
@@ -241,7 +268,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
                 "release apply DIRECTORY`"
             )
         if self.file:
-            return self._file(permissions, reader, revision)
+            return self._file(permissions, reader, revision, repository)
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
         # Build the sources with digests in place of the documents, so that hashing them is cheap.
@@ -251,13 +278,25 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         )
         return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
 
-    def _file(self, permissions: Permissions, reader: Reader, revision: Revision) -> Served:
+    def _file(
+        self, permissions: Permissions, reader: Reader, revision: Revision, repository: str
+    ) -> Served:
         content = revision.content
         if (file := find_named(content, self.app, self.profiles, self.file)) is None:
             return _missing(missing_text(content, self.app, self.file))
         # A settings file may contain sections for any profile, so fetching it needs read on the
         # whole application.
         if file.role != "whole" and (denial := _denial(permissions, [folder_of(self.app)])):
+            return denial
+        # `nginx-prod.conf` beside `nginx.conf` is for `prod`, even if only other folders have it.
+        hidden = {
+            it
+            for it in variant_profiles(content, file)
+            if not would_read_profile(permissions, self.app, it)
+        }
+        if hidden:
+            hidden &= {*revision.profiles, *head_of(reader, repository).profiles} - {DEFAULT}
+        if denial := _denial(permissions, (prefix_of(self.app, each) for each in sorted(hidden))):
             return denial
         if file.error and not file.size_bytes:  # it could not be read, such as a broken link
             return Served(status=422, problem=file.error)

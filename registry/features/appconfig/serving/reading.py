@@ -53,6 +53,12 @@ _CATCH_UP_MS: Final = 1000
 _READINGS_MAX: Final = 3
 
 
+_NOT_APPROVED: Final = (
+    "{app} needs approval for its changes, but not for the profiles {profiles} together: list "
+    '"{profiles}" under `approval` in registry.yaml, or name the instance that reads'
+)
+
+
 class Rendering(msgspec.Struct, frozen=True):
     """The body of a response: the configuration with status 200, otherwise the error's text."""
 
@@ -146,6 +152,10 @@ async def read_configuration(
         query, reading = await renderer.current(request, selection, form, known_index)
     if reports:
         _report(request, selection, form, reading)
+    # A masked read is how a person looks at a configuration.
+    if reading.result.value.needs_report and not (selection.instance or form.is_masked):
+        text = _NOT_APPROVED.format(app=selection.app, profiles=",".join(selection.profiles))
+        return Reading(reading.result, Rendering(422, text.encode()))
     return reading
 
 

@@ -1,14 +1,13 @@
-"""Describes the profiles of a reader that select nothing. They are lawful, but often mistyped."""
+"""Describes the profiles of a reader that select nothing. They are often mistyped."""
 
-import posixpath
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from itertools import islice
 from typing import Final
 
 from registry.acl.permissions import Permissions
 from registry.errors import closest_name, did_you_mean
-from registry.features.appconfig.files.content import DEFAULT
+from registry.features.appconfig.store.profiles import typo_text, typos_in, used_profiles
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import would_read_profile
 
@@ -34,11 +33,16 @@ class UnusedProfiles:
         unused = (each for each in profiles if each not in self._used and self._may_see(each))
         return " ".join(map(self._sentence, islice(unused, _NAMED_MAX)))
 
+    def refusal(self, profiles: Sequence[str]) -> str:
+        """Return why these profiles are not served, or "". It names no hidden profile."""
+        if not (typo := next(typos_in(self._revision, profiles), None)):
+            return ""
+        name, meant = typo
+        return typo_text(self._app, name, meant if self._may_see(meant) else "")
+
     @cached_property
     def _used(self) -> set[str]:
-        names = (each.name for each in self._revision.content.files if each.name)
-        variants = (profile for name in names for profile in _profiles_in(name))
-        return {DEFAULT, *self._revision.profiles, *variants}
+        return used_profiles(self._revision)
 
     def _may_see(self, profile: str) -> bool:
         return would_read_profile(self._permissions, self._app, profile)
@@ -50,12 +54,3 @@ class UnusedProfiles:
             self._suggestions[name] = closest_name(name, known)
         ending = did_you_mean(self._suggestions.get(name, "")) or "."
         return f'The profile "{name}" selects no file and no value{ending}'
-
-
-def _profiles_in(name: str) -> Iterator[str]:
-    """Yield the profiles with which `Content.find_file` may prefer a file of this name."""
-    if "/" in name:
-        yield name.partition("/")[0]
-    stem = posixpath.splitext(posixpath.basename(name))[0]
-    while stem := stem.partition("-")[2]:
-        yield stem

@@ -48,7 +48,7 @@ class Edit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         targets = self.targets
         kept = (each for each in base.overrides if each.target not in targets)
         taken = (each for each in source.overrides if each.target in targets)
-        return Revision(source.content if self.has_files else base.content, (*kept, *taken))
+        return replace(source if self.has_files else base, overrides=(*kept, *taken))
 
 
 def surviving(edits: Iterable[Edit], later: Edit) -> tuple[Edit, ...]:

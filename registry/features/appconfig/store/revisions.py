@@ -5,13 +5,14 @@ The sandbox imports this module, so it must not import the replicated state.
 
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.files.content import DEFAULT, Content, Layer
+from registry.values.fields.levels import Since
 
 #: The profiles that a reader names. Later ones override earlier ones.
 Profiles = tuple[str, ...]
@@ -37,6 +38,9 @@ class Override(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
     content: Content = Content()
     overrides: tuple[Override, ...] = ()  # the oldest first
+    #: Whether its files were released from feature level 7 on, so that the refusals of
+    #: `profiles.py` apply. In `content`, it would make an unchanged directory differ.
+    is_strict: Annotated[bool, Since(7)] = False
 
     @property
     def profiles(self) -> list[str]:

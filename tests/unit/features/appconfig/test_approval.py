@@ -166,7 +166,7 @@ async def test_an_unapproved_release_leaves_a_rollout_alone(agent: Guarded, appr
     await agent.ok("PUT release/approve/2", approver)
     await agent.ok("PUT release/pause/pay")
     assert states(await apply(agent, FILES | {"pay/default.yaml": "b: 9"})) == {"pay": "waiting"}
-    assert await agent.status(APPLY, body={"Remove": "default"}) == 400
+    assert await agent.status(APPLY, body={"Remove": "default", "Force": True}) == 400
     found = await agent.ok("GET release/rollout/pay")
     assert (found["Release"], found["State"], found["Paused"]) == (2, "running", True)
     await agent.ok("PUT release/approve/3", approver)
@@ -187,7 +187,7 @@ async def test_resumed_files_keep_their_author(agent: Guarded, approver: str) ->
     ("change", "is_needed"),
     [
         pytest.param(with_file("pay/default.yaml", "a: 0\nb: 9"), True, id="a file"),
-        pytest.param(setting("b", "9", "pay"), True, id="an override"),
+        pytest.param(setting("b", "9", "pay", Secret=True), True, id="a secret below it"),
         pytest.param(setting("b", "new", "pay", Secret=True, Profile="prod"), True, id="itself"),
         pytest.param(with_file("pay/dev.yaml", "b: 9"), False, id="another profile"),
     ],

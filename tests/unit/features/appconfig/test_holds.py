@@ -41,7 +41,8 @@ async def roll_back(agent: Guarded, *versions: dict[str, str]) -> None:
         (["a: 1", "a: 2", "a: 3"], "a: 2", "a"),
         (["a: 1\nb: 1", "a: 1"], "a: 2", "b"),
         (["a: 1", "a: 1\nb: 1"], "a: 2\nb: 1", "b"),
-        (["a: [1]", "a: [1, 2]"], "a: [1, 2, 3]", ""),
+        (["a: [1]", "a: [1, 2]"], "a: [1, 2, 3]", "a"),
+        (["a: [1]", "a: [1, 2]"], "a: [1, 3]", ""),
         (["a: [1]", "a: [1, 2]"], "a: [1, 2]\nb: 1", "a"),
         (["a: [1]", "a: [1, 2]"], "a: [1]\nb: 1", ""),
         (["a: 1\nb: [1]", "a: 2\nb: [1]"], "a: 1\nb: [2]", ""),
@@ -68,12 +69,12 @@ async def test_resume_needs_force_exactly_if_the_author_is_warned(
     ("path", "texts", "name"),
     [
         ("web/nginx.conf", ("listen 80;", "listen 8;", "listen 81;"), "nginx.conf"),
-        ("web/prod.yaml", ("b: [{c: 1}]", "b: [{c: 2}]", "b: [{c: 2, d: 1}]"), "b"),
-        ("web/prod.properties", ("b[0]=1", "b[0]=2", "b[0]=2\nb[1]=3"), "b"),
+        ("web/prod.yaml", ("b: [{c: 1}]", "b: [{c: 2}]", "b: [{c: 3, d: 1}]"), "b"),
+        ("web/prod.properties", ("b[0]=1", "b[0]=2", "b[0]=3\nb[1]=3"), "b"),
     ],
     ids=["whole file", "list", "flat list"],
 )
-async def test_any_edit_is_a_correction_once_it_has_arrived(
+async def test_a_correction_counts_once_it_has_arrived(
     agent: Guarded, path: str, texts: tuple[str, ...], name: str
 ) -> None:
     good, wrong, edited = ({WEB: "a: 1", path: each} for each in texts)

@@ -69,6 +69,14 @@ async def test_the_served_release_is_undone_beside_waiting_releases(vault, relea
     assert await read(vault, "web", "dev") == {"a": 1}
 
 
+async def test_a_return_to_the_served_release_ends_all_that_wait(vault, release):
+    await prepare(vault)
+    done = await release("rollback", "web", "-to=2")
+    assert done.text.startswith("This undoes release 4 of web, and also ends release 3.")
+    assert all([(await standings(vault))[each]["RejectedBy"] for each in (3, 4)])
+    assert (done.status, await waiting(vault)) == (0, [])
+
+
 async def test_waiting_files_that_build_on_undone_files_are_listed(vault, release):
     await prepare(vault)
     await apply(vault, bad := FILES | {"web/dev.yaml": "a: 1\nz: 666"})

@@ -167,7 +167,6 @@ async def test_an_unnamed_directory_prunes_only_what_it_is_told_to(
     agent: Guarded, repository: str, status: int
 ) -> None:
     await apply(agent, {"shop/default.yaml": "a: 1"}, Repository=repository)
-    await agent.ok(APPLY, body=setting("key", "k", "shop", Secret=True))
     second = {"Files": {"blog/default.yaml": "a: 1"}, "Repository": repository}
     assert await agent.status(APPLY, body=second | {"Prune": True}) == status
     await agent.ok(APPLY, body=second)

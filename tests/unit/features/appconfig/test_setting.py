@@ -6,7 +6,7 @@ from io import BytesIO, TextIOWrapper
 import pytest
 
 from support.access.guarded import guarded_agent
-from support.inputs.release_api import APPLY, PLAN, apply, read, setting
+from support.inputs.release_api import APPLY, PLAN, apply, read, report, setting
 from support.upgrades.open_upgrade import founded_at
 
 FILES = {
@@ -15,13 +15,6 @@ FILES = {
     "web/eu.yaml": "db: {pool: 50}",
     "web/dev.yaml": "",
 }
-
-
-async def report(agent, profiles, app="web"):
-    await agent.register("n1", app)
-    body = {"Instance": app, "Node": "n1", "Profiles": profiles.split(",")}
-    await agent.ok(f"PUT appconfig/{app}/running", body=body)
-    await agent.until(f"release/status/{app}", lambda it: it["Instances"][0].get("Profiles"))
 
 
 async def test_a_profiles_own_secret_is_not_kept_silently(vault, release):
@@ -92,6 +85,16 @@ async def test_a_typo_is_no_new_application(vault, release):
         done = await release("set", *words, "-secret", "a=1")
         assert (done.status, "is served to" in done.text) == (0, False)
         assert "nothing is served yet" in done.text
+
+
+async def test_a_secrets_name_is_never_stored_plain(vault):
+    await apply(vault, FILES)
+    await vault.ok(APPLY, body=setting("db.password", "pw", Profile="dev", Secret=True))
+    for name, value in ("db.password", "x"), ("DB_PASSWORD", "x"), ("db", '{"password": "x"}'):
+        refused = await vault.send(APPLY, body=setting(name, value, Profile="prod"))
+        assert (refused.status_code, "use -secret" in refused.text) == (400, True)
+    await vault.ok(APPLY, body=setting("db.user", "x", Profile="prod"))
+    await vault.ok(APPLY, body=setting("db.password", "x", Profile="prod", Secret=True))
 
 
 NEW_VALUES = {

@@ -371,8 +371,8 @@ async def test_whatever_changes_for_a_reader_has_counted_for_it(
 async def test_a_misspelt_parameter_is_refused(routes: Routes) -> None:
     await serve_now(routes.agent, FILES)
     misspelt = {
-        "profile": "profiles Profile PROFILES profile[]",
-        "instance": "instances Instance",
+        "profile": "profiles Profile PROFILES profile[] profil porfile proffile",
+        "instance": "instances Instance instnce",
         "file": "files",
     }
     for meant, names in misspelt.items():

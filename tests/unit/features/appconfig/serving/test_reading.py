@@ -38,7 +38,7 @@ async def agent(shared_agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> Async
     monkeypatch.setattr(reading, "_report", lambda *_: None)
     await release(shared_agent, WEB)
     yield shared_agent
-    await shared_agent.ok("PUT release/apply", body={"Remove": "default"})
+    await shared_agent.ok("PUT release/apply", body={"Remove": "default", "Force": True})
 
 
 @pytest.fixture

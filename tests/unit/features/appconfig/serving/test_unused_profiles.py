@@ -11,7 +11,7 @@ FILES = {
     "web/prod.yaml": "pool: 50",
     "web/logback-eu-west.xml": "<configuration/>\n",
 }
-UNUSED = 'The profile "prd" selects no file and no value'
+UNUSED = 'The profile "prood" selects no file and no value'
 SUGGESTION = f"{UNUSED}; did you mean prod?"
 
 
@@ -31,27 +31,27 @@ async def warning(agent: Guarded, path: str, token: str = ROOT) -> str:
 async def test_a_header_names_it_until_it_selects_something(agent: Guarded) -> None:
     for profiles in ("", "default", "prod", "prod,eu-west"):
         assert not await warning(agent, f"appconfig/web?profile={profiles}")
-    assert await warning(agent, "appconfig/web?profile=prod,prd") == SUGGESTION
-    assert await warning(agent, "kv/_appconfig/web/prd/-/config.json") == SUGGESTION
+    assert await warning(agent, "appconfig/web?profile=prod,prood") == SUGGESTION
+    assert await warning(agent, "kv/_appconfig/web/prood/-/config.json") == SUGGESTION
     assert "\\u20ac" in await warning(agent, "appconfig/web?profile=€")
     many = ",".join(f"{at}{'€' * 8}" for at in range(32))
     assert len(await warning(agent, f"appconfig/web?profile={many}")) < 500
-    assert await agent.run_command(ROOT, "release set", "-profile=prd", "web", "pool=1") == 0
-    assert not await warning(agent, "appconfig/web?profile=prd")
+    assert await agent.run_command(ROOT, "release set", "-profile=prood", "web", "pool=1") == 0
+    assert not await warning(agent, "appconfig/web?profile=prood")
 
 
 async def test_only_readable_profiles_are_named(
     agent: Guarded, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await agent.register("n1", "web")
-    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Profiles": ["prd"]})
+    await agent.ok("PUT appconfig/web/running", body={"Instance": "web", "Profiles": ["prood"]})
     default = "config/web/default/:read"
     some = await agent.token(
-        key=f"{default} config/web/profile/prd/:read", service=":read", node=":read"
+        key=f"{default} config/web/profile/prood/:read", service=":read", node=":read"
     )
     none = await agent.token(key=default, service=":read", node=":read")
     for token, wanted in ((ROOT, SUGGESTION), (some, f"{UNUSED}.")):
-        assert await warning(agent, "appconfig/web?profile=prd", token) == wanted
+        assert await warning(agent, "appconfig/web?profile=prood", token) == wanted
     for token, wanted in ((ROOT, SUGGESTION), (some, f"{UNUSED}."), (none, None)):
         (instance,) = (await agent.ok("GET release/status/web", token))["Instances"]
         assert instance.get("Warning") == wanted
@@ -60,7 +60,7 @@ async def test_only_readable_profiles_are_named(
     assert row.endswith(SUGGESTION)
 
 
-@pytest.mark.parametrize(("profile", "count"), [("prd", 1), ("prod", 0)])
+@pytest.mark.parametrize(("profile", "count"), [("prood", 1), ("prod", 0)])
 async def test_render_logs_it_once(
     agent: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str], profile: str, count: int
 ) -> None:

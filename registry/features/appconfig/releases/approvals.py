@@ -1,0 +1,46 @@
+"""Refuses an approval policy that would guard nothing."""
+
+from collections.abc import Iterator
+from itertools import chain
+
+from registry.errors import InvalidInput, closest_name, did_you_mean
+from registry.features.appconfig.files.content import DEFAULT, MANIFEST
+from registry.features.appconfig.files.policy import EACH_PROFILE
+from registry.features.appconfig.files.tree import Tree
+from registry.features.appconfig.releases.drafts import AppDraft
+from registry.features.appconfig.rollouts.fleet import reported_profiles
+from registry.features.appconfig.store.current import current_of, revision_of
+from registry.features.appconfig.store.profiles import used_profiles
+from registry.features.appconfig.store.revisions import Revision
+from registry.storage.store import Reader
+
+
+def validate_approved_names(tree: Tree, drafts: list[AppDraft], reader: Reader) -> None:
+    """Raise `InvalidInput` if `approval` names a profile that nothing in the repository has."""
+    entries = (it for each in drafts for it in tree.content_of(each.app).approval)
+    unknown = {name for each in entries for name in each.split(",")}
+    unknown -= {EACH_PROFILE, DEFAULT, *tree.profiles}
+    for names in _profiles_of_applications(tree, drafts, reader) if unknown else ():
+        if not (unknown := unknown - names):
+            break
+    if unknown:
+        name = min(unknown)
+        hint = did_you_mean(closest_name(name, tree.profiles)) or "."
+        raise InvalidInput(
+            f"{MANIFEST}: `approval` names the profile {name[:128]!r}, which no file, secret or "
+            f"instance has, so it would guard nothing{hint} If the name is right, list it under "
+            "`profiles`"
+        )
+
+
+def _profiles_of_applications(
+    tree: Tree, drafts: list[AppDraft], reader: Reader
+) -> Iterator[set[str]]:
+    """With `-app`, the tree has no text of the other applications' files, so use what is served."""
+    drafted = {each.app: each for each in drafts}
+    for app in dict.fromkeys((*drafted, *tree.applications)):
+        if draft := drafted.get(app):
+            revision = Revision(tree.content_of(app), draft.base.overrides)
+        else:
+            revision = revision_of(reader, current_of(reader, app))
+        yield used_profiles(revision).union(chain.from_iterable(reported_profiles(reader, app)))
