@@ -24,12 +24,17 @@ _CONTROL_IN_LINE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
 def _harmless(text: str, control: re.Pattern[str] = _CONTROL) -> str:
     """Escape control characters, so that other users' names and values cannot drive a terminal."""
-    return control.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
+    return control.sub(_escape, text)
+
+
+def _escape(found: re.Match[str]) -> str:
+    code = ord(found[0])
+    return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
 
 def one_line(text: str) -> str:
     """Escape a name or a description, so that it cannot forge a line of a list, even in a pipe."""
-    return _CONTROL_IN_LINE.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return _harmless(text.replace("\n", "\\n"), _CONTROL_IN_LINE)
 
 
 class _Terminal(io.TextIOWrapper):

@@ -51,7 +51,8 @@ CLIENT_FLAGS = {
 TERMS = "bake grace now steps timeout"
 OF_DIRECTORY = f"force app format prune repository take-over {TERMS}"
 SIDECAR_FLAGS = (
-    "address cache cache-dir check command-timeout file flat format health health-interval "
+    "address cache cache-any-agent cache-dir check command-timeout file flat format health "
+    "health-interval "
     "instance mode node out port profile register reload settle wait service expand"
 )
 SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace", "partition"}
