@@ -101,7 +101,7 @@ def test_a_yaml_file_is_served_whole(hosts: Installation) -> None:
 
 
 def test_a_release_for_production_waits_for_a_second_token(hosts: Installation) -> None:
-    files = {"pay/default.yaml": "a: 0", "pay/prod.yaml": "a: 2"}
+    files = {"pay/default.yaml": "a: 0", "pay/prod.yaml": "a: 2", "pay/eu.yaml": "a: 3"}
     write(hosts, "pay", files | {"registry.yaml": recipe("approval").text})
     output = hosts.admin("registry release apply pay -repository=pay -m Two 2>&1 || test $? = 4")
     assert "a=" not in served(hosts, "pay?profile=prod&format=properties")

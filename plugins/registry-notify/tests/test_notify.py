@@ -197,10 +197,10 @@ async def test_releases_that_wait_or_are_rolled_back(chat: Chat, agent: Guarded)
     for value in (1, 2):
         files = {"registry.yaml": "rollout: {approval: true}", "web/default.yaml": f"a: {value}"}
         await agent.ok("PUT release/apply", body={"Files": files})
-    await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web"}})
+    await agent.ok("PUT release/apply", body={"Rollback": {"Application": "web", "Release": 2}})
     _, _, waiting, rolled_back = await chat.texts_until_now(agent)
     assert waiting.startswith(f"{EARLIER} 2 waits for approval")
-    assert rolled_back.startswith(f"{EARLIER} 2 was rolled back")
+    assert rolled_back.startswith(f"{EARLIER} 2 was rejected")
 
 
 async def test_each_change_can_be_told_with_its_author(chat: Chat) -> None:

@@ -1,12 +1,13 @@
 """The command that undoes one release of an application, and waits for its instances."""
 
+from contextlib import suppress
 from typing import Any, Literal
 
 from msgspec.structs import replace
 
 from registry.api_objects.reasons import choices_text
 from registry.api_objects.release_plans import ReleasePlanObject, RollbackChoiceObject
-from registry.api_objects.releases import ReleaseObject
+from registry.api_objects.releases import ReleaseObject, ReleaseStandingObject
 from registry.api_objects.rollouts import ReleaseStatusObject
 from registry.cli.command import (
     FORMAT,
@@ -17,6 +18,7 @@ from registry.cli.command import (
     without_unset,
 )
 from registry.cli.on_call import screen
+from registry.cli.on_call.releases import state_of
 from registry.cli.release.outcomes import UNFINISHED, Follower
 from registry.cli.release.plans import names_text, releases_text, warn
 from registry.cli.release.rollouts import (
@@ -101,34 +103,75 @@ def _plan(call: Invocation, app: str, body: dict[str, Any], named: int | None) -
     The plan's `Base` holds the servers to the releases that it lists. So `Release`, which needs a
     finished upgrade, is sent only if the plan without it is about another release.
     """
-    found = refusal = None
-    try:
-        found = decode(send(call, "plan", body), ReleasePlanObject)
-    except CommandError as error:
-        refusal = error
-    if found is not None:
-        found = found if found.undoes else _completed(call, app, found, body)
-        if found.choices and named is None:
-            text = f"A release of {app} waits for approval. {choices_text(app, found.choices)}"
+    usual = _planned(call, app, body)
+    if named is None:
+        if usual.choices:
+            text = f"A release of {app} waits for approval. {choices_text(app, usual.choices)}"
             raise CommandError(f"Error! {text}")
-        is_waiting = RollbackChoiceObject(found.undoes, "waiting") in found.choices
-        if named in (None, found.undoes) or not (named or is_waiting):
+        return usual
+    choices = usual.choices or [RollbackChoiceObject(usual.undoes, _state_in(usual))]
+    own = (it for it in choices if it.release == named or not (named or it.state == "waiting"))
+    if (choice := next(own, None)) and choice.release == usual.undoes:
+        return usual
+    if choice is None:
+        if found_again := _attempt(call, app, body, Release=named):  # a rollout's second number
+            return _planned(call, app, body, Release=found_again.undoes)
+        text = f"A rollback of {app} would not undo release {named or 'current'}"
+        raise CommandError(
+            f"Error! {text}, so nothing was rolled back. {choices_text(app, choices)}"
+        )
+    if _attempt(call, app, body, Release=usual.undoes):
+        return _planned(call, app, body, Release=named)
+    return _plan_in_open_upgrade(call, app, body, choice, usual)
+
+
+def _planned(call: Invocation, app: str, body: dict[str, Any], **fields: int) -> ReleasePlanObject:
+    """Add these fields to the rollback in `body`, and plan it."""
+    body["Rollback"] = body["Rollback"] | fields
+    found = decode(send(call, "plan", body), ReleasePlanObject)
+    return found if found.undoes else _completed(call, app, found, body)
+
+
+def _attempt(
+    call: Invocation, app: str, body: dict[str, Any], **fields: int
+) -> ReleasePlanObject | None:
+    """Like `_planned`, but leave `body` as it is, and return None if the plan is refused."""
+    with suppress(CommandError):
+        return _planned(call, app, dict(body), **fields)
+    return None
+
+
+def _plan_in_open_upgrade(
+    call: Invocation,
+    app: str,
+    body: dict[str, Any],
+    choice: RollbackChoiceObject,
+    usual: ReleasePlanObject,
+) -> ReleasePlanObject:
+    """Plan without `Release`. Every rollback then ends all releases that wait for approval."""
+    if choice.state == "waiting" and RollbackChoiceObject(usual.undoes, "waiting") in usual.choices:
+        others = sorted({usual.undoes, *usual.also_ends} - {choice.release})
+        return replace(usual, undoes=choice.release, also_ends=others)
+    earlier = (
+        number
+        for number, each in _standings(call, app).items()
+        if number < choice.release and state_of(each) in ("applied", "promoted", "untried")
+    )
+    if choice.state == "served" and (to := max(earlier, default=0)):
+        found = _planned(call, app, body, To=to)
+        if found.undoes == choice.release and (found.files or found.changes or found.more):
             return found
-    elif refusal and named is None:
-        raise refusal
-    body["Rollback"] |= {"Release": named}
-    try:
-        return decode(send(call, "plan", body), ReleasePlanObject)
-    except CommandError as error:
-        if refusal:
-            raise refusal from None
-        assert found is not None
-        if any(named in (0, each.release) for each in found.choices):
-            advice = f"`registry release rollback {app} -to=N` returns to release N"
-            raise CommandError(f"{str(error).rstrip('.')}. In any case, {advice}") from error
-        choices = found.choices or [RollbackChoiceObject(found.undoes, _state_in(found))]
-        text = f"A rollback of {app} would not undo release {named}, so nothing was rolled back"
-        raise CommandError(f"Error! {text}. {choices_text(app, choices)}") from error
+    raise CommandError(
+        f"Error! Until the upgrade is finished, choose the release to return to: see `registry "
+        f"release list -app={app}`, and run `registry release rollback {app} -to=N`"
+    )
+
+
+def _standings(call: Invocation, app: str) -> dict[int, ReleaseStandingObject]:
+    with fails_as("Error reading releases"):
+        stored = call.client.get("/v1/release/list", {"app": app}).json()
+    releases = decode(stored, list[ReleaseObject])
+    return {release.number: each for release in releases for each in release.applications}
 
 
 def _state_in(plan: ReleasePlanObject) -> Literal["running", "served"]:
@@ -139,13 +182,7 @@ def _completed(
     call: Invocation, app: str, plan: ReleasePlanObject, body: dict[str, Any]
 ) -> ReleasePlanObject:
     """Add the numbers that the plan of a leader of version 0.14 lacks, during its upgrade."""
-    with fails_as("Error reading releases"):
-        stored = call.client.get("/v1/release/list", {"app": app}).json()
-    states = {
-        release.number: each.state
-        for release in decode(stored, list[ReleaseObject])
-        for each in release.applications
-    }
+    states = {number: each.state for number, each in _standings(call, app).items()}
     waiting = sorted(number for number, state in states.items() if state == "waiting")
     served = known.release if (known := read_application(call, app)) else 0
     undoes = next((each.release for each in plan.applications if each.action == "ends"), served)

@@ -94,15 +94,24 @@ async def test_the_base_of_a_plan_chooses_the_release_that_the_console_shows(vau
     assert await waiting(vault) == list({3, 4} - {shown})
 
 
-async def test_a_rejection_during_an_open_upgrade_lists_all_that_it_ends(capsys):
+@pytest.mark.parametrize(
+    ("named", "text", "value"),
+    [
+        ("3", "release 3 of web, and also ends release 4.", 666),
+        ("4", "release 4 of web, and also ends release 3.", 666),
+        ("2", "release 2 of web, and also ends releases 3, 4.", 1),
+        ("current", "release 2 of web, and also ends releases 3, 4.", 1),
+    ],
+)
+async def test_each_choice_works_during_an_open_upgrade(capsys, named, text, value):
     with founded_at(6):
         async with guarded_agent() as agent:
             await prepare(agent)
-            assert await agent.run_command(ROOT, "release rollback", "web", "-release=current") == 1
-            assert "-to=N" in capsys.readouterr().err
-            assert await agent.run_command(ROOT, "release rollback", "web", "-release=4") == 0
-            assert "also ends release 3" in capsys.readouterr().out
-            assert await agent.run_command(ROOT, "release rollback", "web", "-release=2") == 0
+            assert (
+                await agent.run_command(ROOT, "release rollback", "web", f"-release={named}") == 0
+            )
+            assert capsys.readouterr().out.startswith(f"This undoes {text}")
+            assert (await waiting(agent), await read(agent, "web", "dev")) == ([], {"a": value})
 
 
 @pytest.mark.parametrize("is_finished", [True, False])
