@@ -1,5 +1,6 @@
 """The key editor never loses a user's input, and never overwrites changes of other users."""
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -140,7 +141,7 @@ def test_a_copy_asks_before_it_overwrites(page: Page, client: Client) -> None:
     dialog.get_by_role("button", name="Copy").click()
     expect(dialog).to_contain_text("Overwrite the 1 existing key")
     dialog.get_by_role("button", name="Copy").click()
-    expect(page.get_by_role("heading", name="into/")).to_be_visible()
+    expect(dialog).to_contain_text(re.compile(r"skipped because they exist.*into/a"))
     assert client.kv_get("into/a") == b"old"
     assert client.kv_get("into/b") == b"new"
 

@@ -53,6 +53,12 @@ function isJson(text: string): boolean {
 export const lineEndOf = (text: string): string =>
   /\r\n/.test(text) && !/(^|[^\r])\n|\r(?!\n)/.test(text) ? "\r\n" : "\n";
 
+/** Returns an edited text with the line ending of `original`, unless that has none, or both kinds. */
+export function withLineEndsOf(original: string, edited: string): string {
+  const isUniform = lineEndOf(original) === "\r\n" || (original.includes("\n") && !original.includes("\r\n"));
+  return isUniform ? edited.replace(/\r?\n/g, lineEndOf(original)) : edited;
+}
+
 /** Hands bytes to the browser to be saved as a file. */
 export function download(name: string, content: BlobPart): void {
   const link = document.createElement("a");

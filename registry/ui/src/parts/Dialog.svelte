@@ -1,3 +1,15 @@
+<script lang="ts" module>
+  import { createContext, onDestroy } from "svelte";
+
+  const [getHolds, setHolds] = createContext<Set<() => boolean>>();
+
+  /** While `isBusy`, only the close button closes the dialog around the calling component. */
+  export function holdDialog(isBusy: () => boolean): void {
+    const holds = getHolds().add(isBusy);
+    onDestroy(() => holds.delete(isBusy));
+  }
+</script>
+
 <script lang="ts">
   import { Dialog } from "bits-ui";
   import type { Snippet } from "svelte";
@@ -20,6 +32,11 @@
     actions?: Snippet;
   } = $props();
   let inside: HTMLElement;
+  const holds = setHolds(new Set());
+
+  function stayIfBusy(event: Event): void {
+    if ([...holds].some((isBusy) => isBusy())) event.preventDefault();
+  }
 
   /** Focuses the first field, if there is one. */
   function onOpenAutoFocus(event: Event): void {
@@ -33,7 +50,7 @@
 <Dialog.Root bind:open>
   <Dialog.Portal>
     <Dialog.Overlay class="dialog-shade" />
-    <Dialog.Content class={["dialog", wide && "wide"]} {onOpenAutoFocus}>
+    <Dialog.Content class={["dialog", wide && "wide"]} {onOpenAutoFocus} onInteractOutside={stayIfBusy} onEscapeKeydown={stayIfBusy}>
       <header>
         <Dialog.Title level={2}>{title}</Dialog.Title>
         <Dialog.Close class="button bare square push" aria-label={t("close")}>

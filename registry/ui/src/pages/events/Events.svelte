@@ -68,7 +68,7 @@
     <Empty of="event"><Notice title={t("none")} icon="events">{t("noneAbout")}</Notice></Empty>
   {/if}
 </div>
-<FireDialog bind:open={isFiring} />
+{#if isFiring}<FireDialog bind:open={isFiring} />{/if}
 
 <style>
   input { width: min(18rem, 100%); }

@@ -15,8 +15,8 @@
 
   async function fire(event: SubmitEvent): Promise<void> {
     event.preventDefault();
-    const query = { node: node || undefined, service: service || undefined, tag: tag || undefined };
-    const sent = () => send("PUT", path("/v1/event/fire", name), query, new TextEncoder().encode(payload));
+    const query = { node: node || undefined, service: service || undefined, tag: (service && tag) || undefined };
+    const sent = () => send("PUT", path("/v1/event/fire", name.trim()), query, new TextEncoder().encode(payload));
     if (await attempt(sent, t("fired", { name }))) open = false;
   }
 </script>

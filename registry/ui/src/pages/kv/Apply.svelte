@@ -1,9 +1,11 @@
 <script lang="ts">
   import { onDestroy, untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
+  import { holdDialog } from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import { kindOf, type Change, type Kind } from "./changes";
+  import { dependsOn, kindOf, type Change, type Kind } from "./changes";
   import { Job } from "./job.svelte";
   import { written } from "./live.svelte";
 
@@ -32,6 +34,8 @@
       stopped: "Stopped. What was done stays; nothing is half written.",
       finished: "Done",
       nothing: "There is nothing to do: all keys already have these values.",
+      unchanged: "Nothing was written.",
+      skipped: "These keys were skipped because they exist with another value",
       failed: "Could not continue",
       refused: "These keys were skipped because someone else changed them",
       kept: "These originals are still there, because someone changed them or holds their lock",
@@ -48,6 +52,8 @@
       stopped: "已停止。已完成的部分会保留，没有写到一半的键。",
       finished: "完成",
       nothing: "无需操作：所有键都已存在且值相同。",
+      unchanged: "未写入任何内容。",
+      skipped: "这些键已存在且值不同，因此被跳过",
       failed: "无法继续",
       refused: "其他人在此期间写入了这些键，因此保持原样",
       kept: "这些原键仍然存在，因为它们在此期间被更改或被锁定",
@@ -64,7 +70,9 @@
   const overwritten = $derived(groups[0]!.list.length);
   const shown = $derived(groups.flatMap(({ kind, list }) => list.map(({ key }) => ({ kind, key }))));
 
-  const chosen = $derived(changes.filter((each) => overwrites || kindOf(each) !== "changed"));
+  const isSkipped = (change: Change): boolean => !overwrites && dependsOn(change, (each) => kindOf(each) === "changed");
+  const chosen = $derived(changes.filter((each) => !isSkipped(each)));
+  const skipped = $derived(changes.filter(isSkipped).map(({ key }) => key));
   /** The first missing right. It would stop the job halfway. */
   const denial = $derived.by(() => {
     for (const each of chosen) {
@@ -79,11 +87,15 @@
     const current = (job ??= new Job(chosen, reason));
     await current.run();
     written(null);
-    if (current.isFinished && !current.refused.length && !current.kept.length) finished?.();
+    if (current.isFinished && !skipped.length && !current.refused.length && !current.kept.length) finished?.();
   }
 
   if (untrack(() => !needsConfirmation && !overwritten && !denial)) void run();
-  onDestroy(() => job?.stop());
+  holdDialog(() => !!job?.isRunning);
+  onDestroy(() => {
+    if (job?.isRunning) say(t("stopped"), { isProblem: true });
+    job?.stop();
+  });
 </script>
 
 <div class="stack">
@@ -110,8 +122,8 @@
       </div>
     {/if}
     {#if job.failure}<Notice kind="bad" title={t("failed")}>{job.failure}</Notice>
-    {:else if !job.isRunning}<p role="status">{t(!job.isFinished ? "stopped" : job.total ? "finished" : "nothing")}</p>{/if}
-    {#each [{ title: t("refused"), keys: job.refused }, { title: t("kept"), keys: job.kept }] as { title, keys } (title)}
+    {:else if !job.isRunning}<p role="status">{t(!job.isFinished ? "stopped" : job.total ? "finished" : skipped.length ? "unchanged" : "nothing")}</p>{/if}
+    {#each [{ title: t("skipped"), keys: skipped }, { title: t("refused"), keys: job.refused }, { title: t("kept"), keys: job.kept }] as { title, keys } (title)}
       {#if keys.length}<Notice kind="warn" {title}>{#each keys as key (key)}<code>{key}</code>{/each}</Notice>{/if}
     {/each}
   {/if}

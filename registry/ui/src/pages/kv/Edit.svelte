@@ -2,6 +2,7 @@
   import { onDestroy, untrack } from "svelte";
   import { explainDenial, guard, writeDenial } from "../../lib/access/guard";
   import { offer } from "../../lib/actions.svelte";
+  import { reformatted } from "../../lib/json";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
@@ -75,6 +76,8 @@
   let isDone = false;
   let code = $state<Code>();
 
+  /** Flags that the user has not changed follow the stored key. */
+  const ownFlags = (): string | undefined => (flags === presentFlags ? undefined : flags);
   const differs = (): boolean => text !== savedText || flags !== presentFlags;
   const isChanged = $derived(differs());
   const isBehind = $derived((entry?.ModifyIndex ?? 0) !== base);
@@ -82,7 +85,7 @@
   function keep(): void {
     if (isDone) return;
     // This also runs during unmounting, when derived values are no longer updated.
-    if (differs()) isFull = !place.keep({ text, flags, base, time: Date.now() });
+    if (differs()) isFull = !place.keep({ text, flags: ownFlags(), base, time: Date.now() });
     else place.drop();
   }
 
@@ -103,8 +106,8 @@
     leave();
   }
 
-  function tidy(): void {
-    text = JSON.stringify(JSON.parse(text), null, 2) + (text.endsWith("\n") ? "\n" : "");
+  async function tidy(): Promise<void> {
+    text = await reformatted(text);
   }
 
   const denial = $derived(writeDenial("key", name));
@@ -163,7 +166,7 @@
 </section>
 
 {#if isReviewed}
-  <Review {name} {entry} {base} {flags} {format} {problem} {reload} bind:text close={() => (isReviewed = false)} {finish} />
+  <Review {name} {entry} {base} flags={ownFlags()} {format} {problem} {reload} bind:text close={() => (isReviewed = false)} {finish} />
 {/if}
 
 <style>

@@ -13,7 +13,7 @@
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Section, { keyFeed } from "../timeline/Section.svelte";
-  import Deletion from "./Deletion.svelte";
+  import FolderDeletion from "./FolderDeletion.svelte";
   import { draftsBelow } from "./drafts";
   import Import from "./Import.svelte";
   import { onChange } from "./live.svelte";
@@ -150,7 +150,7 @@
 {#if dialog === "new"}<NewKey folder={name} close={() => (dialog = "")} />{/if}
 {#if dialog === "import"}<Import folder={name} close={() => (dialog = "")} />{/if}
 {#if dialog === "copy" || dialog === "move"}<Transfer {name} isMove={dialog === "move"} close={() => (dialog = "")} />{/if}
-{#if dialog === "delete"}<Deletion {name} close={() => (dialog = "")} />{/if}
+{#if dialog === "delete"}<FolderDeletion {name} close={() => (dialog = "")} />{/if}
 
 <style>
   .top { display: grid; gap: 0.35rem; }

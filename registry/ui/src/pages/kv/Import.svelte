@@ -1,11 +1,13 @@
 <script lang="ts">
   import { untrack } from "svelte";
+  import { parsed } from "../../lib/json";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Apply from "./Apply.svelte";
   import { compared, type Change } from "./changes";
   import { isExport, keysOf, keysOfFiles } from "./importing";
+  import { asFolder } from "./names";
 
   /** Imports keys from files, after a preview. */
   const { folder, close }: { folder: string; close: () => void } = $props();
@@ -24,6 +26,7 @@
       below: "Destination folder",
       go: "Import",
       failed: "This cannot be imported",
+      twice: "It has two different values for {key}.",
       none: "It has no keys. Choose an exported file or a JSON object.",
     },
     {
@@ -39,6 +42,7 @@
       below: "放在此处下",
       go: "导入",
       failed: "无法导入",
+      twice: "其中 {key} 有两个不同的值。",
       none: "其中没有键。请选择导出的文件或 JSON 对象。",
     },
   );
@@ -54,21 +58,24 @@
   async function choose(event: Event & { currentTarget: HTMLInputElement }): Promise<void> {
     files = [...(event.currentTarget.files ?? [])];
     // An export contains full key names.
-    below = kind === "json" && isExport(await content().catch(() => null)) ? "" : folder;
+    below = kind === "json" && (await content().then(isExport, () => false)) ? "" : folder;
     await plan();
   }
 
-  const content = async (): Promise<unknown> => JSON.parse((await files[0]?.text()) ?? "null");
+  const content = async () => parsed((await files[0]?.text()) ?? "null");
 
   async function plan(): Promise<void> {
     changes = undefined;
     problem = "";
+    below = asFolder(below);
     if (!files.length) return;
     try {
       const wanted = kind === "json" ? keysOf(await content(), below) : await keysOfFiles(files, below);
-      if (!wanted?.length) throw new Error(t("none"));
-      const unique = [...new Map(wanted.map((each) => [each.key, each])).values()];
-      changes = await compared(unique);
+      if (!wanted.length) throw new Error(t("none"));
+      const last = new Map(wanted.map((each) => [each.key, each]));
+      const twice = wanted.find((each) => last.get(each.key)!.value !== each.value);
+      if (twice) throw new Error(t("twice", { key: twice.key }));
+      changes = await compared([...last.values()]);
     } catch (failure) {
       problem = failure instanceof Error ? failure.message : String(failure);
     }

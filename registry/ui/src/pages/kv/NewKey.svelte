@@ -28,12 +28,12 @@
   );
 
   let name = $state(untrack(() => folder));
-  const isNamed = $derived(!!name && !name.endsWith("/"));
+  const isNamed = $derived(!!name.trim() && !name.trim().endsWith("/"));
 
   function go(event: SubmitEvent): void {
     event.preventDefault();
     close();
-    router.go(placeOf(name, { edit: "1" }));
+    router.go(placeOf(name.trim(), { edit: "1" }));
   }
 </script>
 

@@ -107,7 +107,7 @@
 <Panels page="key" subject={entry.Key} />
 
 {#if dialog === "copy" || dialog === "move"}<Transfer name={entry.Key} isMove={dialog === "move"} close={() => (dialog = "")} />{/if}
-{#if dialog === "delete"}<Deletion name={entry.Key} index={entry.ModifyIndex} close={() => (dialog = "")} />{/if}
+{#if dialog === "delete"}<Deletion {entry} close={() => (dialog = "")} />{/if}
 {#if dialog === "replace"}<Replace {entry} close={() => (dialog = "")} />{/if}
 
 <style>

@@ -1,10 +1,12 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { bytes } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Confirm from "../../parts/Confirm.svelte";
   import { written } from "./live.svelte";
   import { lastPart } from "./names";
-  import { write, type Entry } from "./store";
+  import { seenKey, write, type Entry } from "./store";
+  import TheirChange from "./TheirChange.svelte";
   import { bytesOf } from "../../lib/value";
 
   /** Replaces the value of a key with an uploaded file. */
@@ -18,7 +20,6 @@
       action: "Replace",
       done: "Saved",
       none: "Choose a file first",
-      changed: "Someone else changed this key, so nothing was saved. Review it and try again.",
     },
     {
       title: "用文件替换 {name}",
@@ -27,25 +28,25 @@
       action: "替换",
       done: "已保存",
       none: "请先选择文件",
-      changed: "该键在此期间已被更改，未保存任何内容。请重新查看。",
     },
   );
 
   let files = $state<FileList>();
   const file = $derived(files?.[0]);
-  const size = $derived(bytesOf(entry.Value).length);
+  const seen = untrack(() => seenKey(entry));
+  const size = $derived(bytesOf(seen.value?.Value ?? null).length);
 
   async function run(): Promise<void> {
     if (!file) throw new Error(t("none"));
     const value = new Uint8Array(await file.arrayBuffer());
-    const isSaved = await write(entry.Key, value, { cas: entry.ModifyIndex, flags: entry.Flags });
-    if (!isSaved) throw new Error(t("changed"));
+    await seen.write((shown) => write(entry.Key, value, { cas: shown?.ModifyIndex ?? 0, flags: (shown ?? entry).Flags }));
     written(entry.Key);
   }
 </script>
 
 <Confirm title={t("title", { name: lastPart(entry.Key) })} action={t("action")} done={t("done")} {run} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
+    <TheirChange {seen} />
     <label>{t("file")} <input type="file" bind:files /></label>
     {#if file}<p>{t("sizes", { before: bytes(size), after: bytes(file.size) })}</p>{/if}
   </div>

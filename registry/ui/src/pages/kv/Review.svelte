@@ -20,7 +20,8 @@
     name: string;
     entry: Entry | null;
     base: number;
-    flags: string;
+    /** Without them, the key keeps its flags. */
+    flags: string | undefined;
     format: Format;
     problem: LineProblem;
     reload: () => Promise<void>;
@@ -76,7 +77,7 @@
     isSaving = true;
     failure = "";
     try {
-      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags, reason })) {
+      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags: flags ?? shown?.Flags, reason })) {
         say(own("saved"));
         written(name);
         return finish();

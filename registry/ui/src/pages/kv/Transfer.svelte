@@ -7,7 +7,7 @@
   import Dialog from "../../parts/Dialog.svelte";
   import Apply from "./Apply.svelte";
   import { compared, type Change } from "./changes";
-  import { isFolder } from "./names";
+  import { asFolder, isFolder } from "./names";
   import { placeOf } from "./places";
   import { read, readBelow } from "./store";
   import { t } from "./words";
@@ -49,7 +49,7 @@
   let isReading = $state(false);
   let changes = $state.raw<Change[]>();
 
-  const target = $derived(isFolder(name) && !isFolder(wanted) ? `${wanted}/` : wanted);
+  const target = $derived(isFolder(name) ? asFolder(wanted) : wanted.trim());
   const problem = $derived.by(() => {
     if (target === name) return own("same");
     if (isFolder(name)) return target.startsWith(name) ? own("inside") : "";

@@ -5,7 +5,8 @@ import { router } from "../../lib/router.svelte";
 
 export interface Draft {
   text: string;
-  flags: string;
+  /** Only if the user has changed them. */
+  flags?: string;
   /** The `ModifyIndex` of the edited version, 0 for a new key. */
   base: number;
   time: number;

@@ -1,34 +1,32 @@
 /** Reads keys out of files. */
 
 import type { Wanted } from "./changes";
+import type { Json } from "../../lib/json";
 import { base64Of, encoded } from "../../lib/value";
 
-interface Exported {
-  key: string;
-  value?: string | null;
-  flags?: number;
-}
+const fieldOf = (object: Json, name: string): Json | undefined =>
+  object.members?.findLast(([each, value]) => each === name && value.text !== "null")?.[1];
 
 /** Recognizes the format of `registry kv export`. */
-export const isExport = (content: unknown): content is Exported[] =>
-  Array.isArray(content) && content.every((each) => typeof each?.key === "string");
+export const isExport = ({ items }: Json): boolean => !!items?.every((each) => fieldOf(each, "key")?.string !== undefined);
 
 /**
- * Returns the keys of an export or a JSON object, or null for other content. Nested objects
- * become folders, strings stay unchanged, and other values are stored as JSON.
+ * Returns the keys of an export or a JSON object, and none for other content. Nested objects
+ * become folders, strings are stored without their quotes, and other values as they are written.
  */
-export function keysOf(content: unknown, below: string): Wanted[] | null {
+export function keysOf(content: Json, below: string): Wanted[] {
   if (isExport(content)) {
-    return content.map(({ key, value, flags }) => ({ key: below + key, value: value ?? "", flags: flags ?? 0 }));
+    return content.items!.map((each) => ({
+      key: below + fieldOf(each, "key")!.string,
+      value: fieldOf(each, "value")?.string ?? "",
+      flags: fieldOf(each, "flags")?.text ?? 0,
+    }));
   }
-  if (typeof content !== "object" || content === null || Array.isArray(content)) return null;
-  return Object.entries(content).flatMap(([name, value]) => {
-    const key = below + name;
-    const isFolder = typeof value === "object" && value !== null && !Array.isArray(value);
-    if (isFolder) return keysOf(value, `${key}/`) ?? [];
-    const text = typeof value === "string" ? value : JSON.stringify(value);
-    return [{ key, value: base64Of(encoded(text)), flags: 0 }];
-  });
+  return (content.members ?? []).flatMap(([name, value]) =>
+    value.members
+      ? keysOf(value, `${below}${name}/`)
+      : [{ key: below + name, value: base64Of(encoded(value.string ?? value.text)), flags: 0 }],
+  );
 }
 
 /** Returns one key per file. Hidden files are skipped. */

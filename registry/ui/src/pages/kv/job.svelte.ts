@@ -3,7 +3,7 @@
  * job can be stopped and resumed. Keys that other clients change meanwhile are skipped.
  */
 
-import { isWritten, kindOf, type Change } from "./changes";
+import { dependsOn, isWritten, kindOf, type Change } from "./changes";
 import { OPERATIONS_MAX, readAll, transact, write, type Operation } from "./store";
 import { bytesOf } from "../../lib/value";
 
@@ -22,6 +22,8 @@ export class Job {
   readonly kept = $state<string[]>([]);
   #toWrite: Change[];
   #toDelete: Change[];
+  /** The keys that hold a result of this job. They stay, even if they are also sources. */
+  readonly #targets: Set<string>;
   #isStopped = false;
 
   constructor(
@@ -30,6 +32,7 @@ export class Job {
   ) {
     this.#toWrite = changes.filter((each) => kindOf(each) !== "same");
     this.#toDelete = changes.filter((each) => each.source);
+    this.#targets = new Set(changes.map(({ key }) => key));
     this.total = this.#toWrite.length + this.#toDelete.length;
   }
 
@@ -66,19 +69,28 @@ export class Job {
     // Reading back also gives the right result for a retry after a lost response.
     const found = await readAll(changes.map(({ key }) => key));
     const missed = new Set(changes.filter((each) => !isWritten(each, found.get(each.key))));
-    this.refused.push(...[...missed].map(({ key }) => key));
-    const left = this.#toDelete.filter((each) => !missed.has(each));
-    this.done += changes.length + this.#toDelete.length - left.length;
-    this.#toDelete = left;
     this.#toWrite.splice(0, changes.length);
+    if (missed.size) this.#giveUp((change) => dependsOn(change, (each) => missed.has(each)), changes);
+    this.done = this.total - this.#toWrite.length - this.#toDelete.length;
+  }
+
+  /** Forgets the changes that cannot be made, so that their sources stay. */
+  #giveUp(isLost: (change: Change) => boolean, tried: Change[]): void {
+    for (const { key } of [...tried, ...this.#toWrite].filter(isLost)) {
+      this.refused.push(key);
+      this.#targets.delete(key);
+    }
+    this.#toWrite = this.#toWrite.filter((each) => !isLost(each));
+    this.#toDelete = this.#toDelete.filter((each) => !isLost(each));
   }
 
   async #delete(changes: Change[]): Promise<void> {
-    const free = changes.filter(({ source }) => !source!.Session);
+    const leaving = changes.filter(({ source }) => !this.#targets.has(source!.Key));
+    const free = leaving.filter(({ source }) => !source!.Session);
     await this.#transact(free, ({ source }) => ({
       Verb: "delete-cas", Key: source!.Key, Index: source!.ModifyIndex,
     }));
-    const found = await readAll(changes.map(({ source }) => source!.Key));
+    const found = await readAll(leaving.map(({ source }) => source!.Key));
     this.kept.push(...found.keys());
     this.done += changes.length;
     this.#toDelete.splice(0, changes.length);
@@ -94,11 +106,13 @@ export class Job {
   }
 }
 
-/** Returns the first changes that fit into one transaction, at least one. */
+/** Returns the first changes that fit into one transaction and wait for no other of them, at least one. */
 function part(changes: readonly Change[]): Change[] {
+  const first = changes.slice(0, OPERATIONS_MAX);
   let size = 0;
-  const end = changes.findIndex(
-    ({ value }, at) => at > 0 && (at >= OPERATIONS_MAX || (size += value.length) + changes[0]!.value.length > CHARACTERS_MAX),
-  );
-  return changes.slice(0, end < 0 ? OPERATIONS_MAX : end);
+  const end = first.findIndex((change, at) => {
+    size += change.value.length;
+    return at > 0 && (size > CHARACTERS_MAX || dependsOn(change, (each) => each !== change && first.includes(each)));
+  });
+  return end < 0 ? first : first.slice(0, end);
 }

@@ -2,6 +2,9 @@
 
 export const isFolder = (name: string): boolean => !name || name.endsWith("/");
 
+/** The folder that a user means by a typed name. */
+export const asFolder = (typed: string): string => (isFolder(typed.trim()) ? typed.trim() : `${typed.trim()}/`);
+
 /** The folder that a key or folder is in; "" is the top. */
 export const parentOf = (name: string): string =>
   name.length > 1 ? name.slice(0, name.lastIndexOf("/", name.length - 2) + 1) : "";

@@ -3,6 +3,7 @@
 import { neededText } from "../../lib/access/denials";
 import { ApiError, path, request, type Query } from "../../lib/api";
 import type { Api } from "../../lib/schema";
+import { Seen } from "../../lib/seen.svelte";
 
 export interface Entry extends Omit<Api["KvEntryObject"], "Flags"> {
   /** 64 bits. A string if it is too large for a JavaScript number. */
@@ -43,6 +44,12 @@ export const read = async (key: string): Promise<Entry | null> =>
 
 /** Returns all entries with this prefix. */
 export const readBelow = (prefix: string): Promise<Entry[]> => find(prefix, { recurse: true }, []);
+
+export const seenKey = (entry: Entry): Seen<Entry | null> => new Seen<Entry | null>(entry, () => read(entry.Key));
+
+/** The `ModifyIndex` of each key with this prefix. */
+export const versionsBelow = async (prefix: string): Promise<Map<string, number>> =>
+  new Map((await readBelow(prefix)).map(({ Key, ModifyIndex }) => [Key, ModifyIndex]));
 
 export const namesBelow = (prefix: string): Promise<string[]> => find(prefix, { keys: true }, []);
 

@@ -12,7 +12,7 @@ import {
 } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import { language } from "../../lib/words";
-import { lineEndOf, type Format } from "../../lib/value";
+import { lineEndOf, withLineEndsOf, type Format } from "../../lib/value";
 import { hcl } from "./hcl";
 import { json } from "./json";
 import { looks } from "./looks";
@@ -86,7 +86,7 @@ function editing(text: string, onEdit: (text: string) => void): Extension[] {
     indentOnInput(),
     keymap.of([...defaultKeymap, ...historyKeymap]),
     EditorView.updateListener.of((update) => {
-      if (update.docChanged) onEdit(update.state.sliceDoc());
+      if (update.docChanged) onEdit(withLineEndsOf(text, update.state.sliceDoc()));
     }),
   ];
 }

@@ -15,7 +15,7 @@
   const { action, target: asked } = untrack(() => steering.asked!);
   const oldWeight = untrack(() => (action === "weight" ? steering.weightOf(asked) : undefined));
   const target = $state({ Service: asked.Service ?? "", ServiceID: asked.ServiceID ?? "", Node: asked.Node ?? "", Zone: asked.Zone ?? "" });
-  let reason = $state("");
+  let reason = $state(oldWeight?.Reason ?? "");
   let ttl = $state("");
   let weight = $state(oldWeight?.Weight);
   let isRunning = $state(false);
@@ -94,7 +94,7 @@
       </div>
       <fieldset class="two" disabled={action === "undrain" || Boolean(oldWeight)}>
         <legend class="faint">{t("target")}</legend>
-        {#each TARGET as name (name)}<label class="field">{t(name)}<input bind:value={target[name]} placeholder={t("any")} /></label>{/each}
+        {#each TARGET as name (name)}<label class="field">{t(name)}<input bind:value={target[name]} onchange={() => (target[name] = target[name].trim())} placeholder={t("any")} /></label>{/each}
       </fieldset>
     </form>
   {/if}
