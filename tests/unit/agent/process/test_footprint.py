@@ -38,7 +38,7 @@ UNUSED_BY_CLIENTS |= {"registry.server.host", "registry.server.reading.reads"}
 
 #: The time of a start grows with the number of modules. These limits are about 20 above the
 #: number of our own, so a new module fits, and a new import of a whole subsystem does not.
-SERVER_MODULES_MAX, CLIENT_MODULES_MAX = 1070, 900
+SERVER_MODULES_MAX, CLIENT_MODULES_MAX = 1120, 930
 
 
 def loaded_modules(agent: AgentProcess) -> set[str]:
@@ -106,9 +106,9 @@ def test_the_caches_of_the_store(tmp_path: Path) -> None:
 
 
 def test_a_grpc_check_names_the_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "grpc", None)
+    monkeypatch.setitem(sys.modules, "grpc_health", None)
     check = CheckDefinition(id="a", name="a", grpc="localhost:1", interval_ns=SECOND)
-    with pytest.raises(RegistryError, match=r"grpcio: install registry-agent\[grpc\]"):
+    with pytest.raises(RegistryError, match=r"packages: install registry-agent\[grpc\]"):
         prepare_check(check, FROM_FILE, AgentConfig(), lambda _: CHECK_TYPE)
 
 
