@@ -43,7 +43,7 @@ def page(open_window: Callable[..., Page], problems: list[str]) -> Iterator[Page
     yield page
     page.close()
     # Browsers log the refusals that these pages explain.
-    expected = "status of 403", "status of 409"
+    expected = "status of 403", "status of 409", "status of 504"
     problems[:] = [each for each in problems if not any(text in each for text in expected)]
 
 
@@ -288,3 +288,35 @@ def test_the_list_has_repositories_and_finds_any_name_of_spring(
     press(team, "Look up")
     expect(row(main, "region")).to_contain_text("application.yml")
     inspect("any-name")
+
+
+def test_each_waiting_release_is_rejected_alone(page, admin, inspect):
+    release(admin, "vault", "First release", 10)
+    release(admin, "vault", "Ask for approval", 10, "rollout: {approval: true}")
+    changes = ({"Application": "vault", "Name": name, "Value": "1"} for name in "ab")
+    numbers = [apply(admin, Set=[each], Message="Add a value") for each in changes]
+    main = open_as(page, "applications/vault")
+    expect(main.get_by_role("button", name="Reject")).to_have_count(3)
+    inspect("several-waiting")
+    card = main.locator("section").filter(
+        has=page.get_by_role("heading", name=f"Release {numbers[1]}")
+    )
+    press(card, "Reject")
+    press(page.get_by_role("dialog"), "Reject")
+    expect(main.get_by_role("button", name="Reject")).to_have_count(2)
+    listed = admin.get("/v1/release/list", {"app": "vault"}).json()
+    states = {each["Number"]: each["Applications"][0]["State"] for each in listed}
+    assert [states[each] for each in numbers] == ["waiting", "aborted"]
+
+
+def test_a_lost_answer_is_not_called_a_refusal(page, admin):
+    release(admin, "ledger", "First release", 10)
+    main = open_as(page, "applications/ledger")
+    press(main, "Add a value")
+    main.get_by_label("Name", exact=True).fill("phone ")
+    main.get_by_label("Value", exact=True).fill("1.10")
+    page.keyboard.press("Enter")
+    page.route("**/v1/release/apply*", lambda route: (route.fetch(), route.fulfill(status=504)))
+    press(page.get_by_role("dialog"), "Release")
+    expect(page.get_by_role("dialog")).to_contain_text("may have been made")
+    assert admin.get("/v1/appconfig/ledger").json()["phone"] == "1.10"

@@ -27,6 +27,11 @@ export class ApiError extends Error {
   ) {
     super(text);
   }
+
+  /** For a write: whether it may have been made, because its answer was lost here, at a proxy or at the agent. */
+  get isOutcomeUnknown(): boolean {
+    return [0, 502, 504].includes(this.status) || this.headers?.get("X-Registry-Error") === "outcome-unknown";
+  }
 }
 
 const FORBIDDEN = 403;

@@ -25,6 +25,7 @@
   import Tabs from "./Tabs.svelte";
   import { getUnfinished } from "./unfinished.svelte";
   import UnservedCommits from "./UnservedCommits.svelte";
+  import Waiting from "./Waiting.svelte";
   import { t } from "./words";
 
   /** One application. The component is created again for each. */
@@ -63,6 +64,7 @@
   }
   $effect(() => (void version, reload()));
   $effect(() => (void status.value, untrack(last.reload)));
+  $effect(() => void (status.value?.value.Rollout && untrack(releases.reload))); // further ones may wait behind it
   $effect(() => (void [version, tab], untrack(overrides.reload)));
 
   let proposal = $state.raw<Proposal>();
@@ -86,7 +88,7 @@
   <span class="row push">
     {#if reports.some((each) => each.Service === name)}<a class="button bare" href={router.to("services", name)}><Icon name="services" size={16} />{t("service")}</a>{/if}
     {#if !isUnfinished && releases.value?.some((each) => each.Number < served)}
-      <button class="button" {@attach guard(rollbackDenial(name))} onclick={() => propose({ app: name, title: t("rollBack"), body: { Rollback: { Application: name } } })}>
+      <button class="button" {@attach guard(rollbackDenial(name))} onclick={() => propose({ app: name, title: t("rollBack"), body: { Rollback: { Application: name } }, undoes: served })}>
         <Icon name="history" size={16} />{t("rollBack")}
       </button>
     {/if}
@@ -118,6 +120,7 @@
       {#if isUnfinished}<Rollout {rollout} {propose} />{:else}<Outcome {rollout} {healthy} total={reports.length} />{/if}
     {/key}
   {/if}
+  <Waiting app={name} releases={releases.value ?? []} shown={rollout?.Release} {propose} />
   <Tabs tabs={[...TABS]} current={tab} />
   {#if tab === "releases"}
     <Releases app={name} {releases} {served} {propose} />

@@ -17,7 +17,7 @@
 
 <section class={["card", tone]} aria-label={t("lastRelease")}>
   <details class="inside" open={Boolean(tone)}>
-    <summary><h2>{t(`${outcome}Title`, { number })}{#if isFailing}{t("butFailing", { n: total - healthy, total })}{/if}</h2></summary>
+    <summary><h2>{t(rollout.Rejected ? "rejectedTitle" : `${outcome}Title`, { number })}{#if isFailing}{t("butFailing", { n: total - healthy, total })}{/if}</h2></summary>
     <div class="stack">
       {#if outcome === "untried" || outcome === "unconfirmed"}<p>{t(`${outcome}About`)}</p>{/if}
       {#if rollout.Reason}<p class="reason"><span class="faint">{t("recorded")}</span> {rollout.Reason}</p>{/if}

@@ -6,7 +6,7 @@
   import Notice from "../../parts/Notice.svelte";
   import Changes from "./Changes.svelte";
   import Gaps from "./Gaps.svelte";
-  import { planOf, type Plan, type Proposal } from "./releases";
+  import { plannedFor, planOf, type Plan, type Proposal } from "./releases";
   import { t } from "./words";
 
   /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. */
@@ -19,11 +19,15 @@
   let refusal = $state("");
   let attempts = $state(0);
   let isForced = $state(false);
+  let keepsOwn = $state(false);
+  let isUnknown = $state(false);
 
-  const body = $derived(isForced ? { ...proposal.body, Force: true } : proposal.body);
-  const planned = $derived((void attempts, planOf(body)));
+  const wanted = $derived({ ...proposal.body, Force: isForced || undefined, KeepOwn: keepsOwn || undefined });
+  const planned = $derived((void attempts, plannedFor(wanted, proposal.undoes)));
+  /** Whether a refused change is only refused because a profile keeps a value of its own. */
+  const passesIfKept = async (): Promise<boolean> => !!wanted.Set && !keepsOwn && planOf({ ...wanted, KeepOwn: true }).then(() => true, () => false);
 
-  async function release({ Base }: Plan): Promise<void> {
+  async function release(body: Api["ReleaseBody"], { Base }: Plan): Promise<void> {
     isRunning = true;
     try {
       const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base, Message: message || (body.Rollback ? "" : proposal.title) });
@@ -31,6 +35,7 @@
       close(outcome.Changed);
     } catch (problem) {
       refusal = (problem as Error).message;
+      isUnknown = problem instanceof ApiError && problem.isOutcomeUnknown;
       if (problem instanceof ApiError && problem.status === CONFLICT) attempts += 1;
     }
     isRunning = false;
@@ -58,11 +63,12 @@
 <Dialog wide title="{proposal.app}: {proposal.title}" bind:open={() => true, (isOpen) => isOpen || close(false)}>
   <div class="stack">
     <label class="field">{t("reason")}<input bind:value={message} maxlength="1024" placeholder={proposal.title} /></label>
-    {#if refusal}<Notice kind="bad" title={t("refused")}>{refusal}</Notice>{/if}
+    {#if refusal}<Notice kind="bad" title={t(isUnknown ? "outcomeUnknown" : "refused")}>{refusal}</Notice>{/if}
     {#if isForced}<Notice kind="bad" title={t("forcedAbout")} />{/if}
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>
-    {:then plan}
+    {:then { plan }}
+      {#if plan.AlsoEnds?.length}<Notice kind="warn" title={t("alsoEnds", { numbers: [plan.Undoes, ...plan.AlsoEnds].join(", ") })} />{/if}
       {#each plan.Stopped as { Reason }}<Notice kind="bad" title={t("hasRolledBack")}>{Reason}</Notice>{/each}
       {#each plan.Applications as each}{@render course(each)}{/each}
       {#if plan.Applications.every((each) => each.Action !== "ends")}
@@ -76,10 +82,12 @@
   </div>
   {#snippet actions()}
     <button class="button" onclick={() => close(false)}>{t("cancel")}</button>
-    {#await planned then plan}
+    {#await planned then { body, plan }}
       {#if proposal.body.Resume && plan.Stopped.length}<button class="button" onclick={() => (isForced = true)}>{t("force")}</button>{/if}
-      <button class="button main" disabled={isRunning || !plan.Changed} onclick={() => release(plan)}>{t(proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
-    {:catch}{""}{/await}
+      <button class="button main" disabled={isRunning || !plan.Changed} onclick={() => release(body, plan)}>{t(proposal.isRejection ? "reject" : proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
+    {:catch}
+      {#await passesIfKept() then passes}{#if passes}<button class="button" onclick={() => (keepsOwn = true)}>{t("keepOwn")}</button>{/if}{/await}
+    {/await}
   {/snippet}
 </Dialog>
 

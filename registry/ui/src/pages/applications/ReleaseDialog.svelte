@@ -53,6 +53,8 @@
           <li class="row">
             <a href={router.to("applications", each.Application)}>{each.Application}</a>
             <State of={each} />
+            {#if each.ApprovedBy}{t("approvedBy", { name: each.ApprovedBy })}{/if}
+            {#if each.RejectedBy}{t("rejectedBy", { name: each.RejectedBy })}{/if}
             {#if each.Removed}<span class="pill bad">{t("removesIt")}</span>{/if}
             {#if rollout?.Steps.length}
               {t("inSteps", { n: rollout.Steps.length, counts: rollout.Steps.map((step) => step.Count).join(" + "), bake: rollout.Terms?.Bake ?? "?" })}

@@ -8,7 +8,7 @@
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Gaps from "./Gaps.svelte";
-  import { changeDenial, rollbackDenial, type Proposal, type Rollout } from "./releases";
+  import { changeDenial, rollbackDenial, undoing, type Proposal, type Rollout } from "./releases";
   import State from "./State.svelte";
   import Steps from "./Steps.svelte";
   import { t } from "./words";
@@ -31,8 +31,8 @@
   let isPromoting = $state(false);
   let reason = $state("");
 
-  const steer = (verb: string, why = "") => send("PUT", path(`/v1/release/${verb}`, app), { reason: why || undefined });
-  const takeBack = () => propose({ app, title: t("takeBack", { number }), body: { Rollback: { Application: app } } });
+  const steer = (verb: string, why = "") => send("PUT", path(`/v1/release/${verb}`, app), { reason: why || undefined, release: verb === "promote" ? number : undefined });
+  const takeBack = () => propose(undoing(app, rollout.Release, isWaiting));
 </script>
 
 <section class="card" aria-label={t("rollout")}>

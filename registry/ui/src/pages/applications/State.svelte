@@ -8,7 +8,7 @@
   import { t } from "./words";
 
   /** What became of a release for one application. */
-  const { of }: { of: Pick<Rollout, "State" | "Paused"> & { MayApprove?: boolean } } = $props();
+  const { of }: { of: Pick<Rollout, "State" | "Paused"> & { MayApprove?: boolean; Rejected?: boolean } } = $props();
 </script>
 
-<span class={["pill", of.Paused ? "warn" : TONES[of.State]]}>{t(of.Paused ? "paused" : of.MayApprove ? "waitsForYou" : `${of.State}State`)}</span>
+<span class={["pill", of.Paused ? "warn" : TONES[of.State]]}>{t(of.Paused ? "paused" : of.MayApprove ? "waitsForYou" : of.Rejected ? "rejects" : `${of.State}State`)}</span>

@@ -4,6 +4,7 @@ import { writeDenial } from "../../lib/access/guard";
 import { get, path, request, type Query } from "../../lib/api";
 import { router } from "../../lib/router.svelte";
 import type { Api } from "../../lib/schema";
+import { t } from "./words";
 
 export type Application = Api["ApplicationObject"];
 export type Release = Api["ReleaseObject"];
@@ -24,7 +25,18 @@ export interface Proposal {
   app: string;
   title: string;
   body: Pick<Api["ReleaseBody"], "Set" | "Unset" | "Rollback" | "Resume">;
+  /** For a rollback: the release that the page has shown, and whether that waits for approval. */
+  undoes?: number;
+  isRejection?: boolean;
 }
+
+export const undoing = (app: string, number: number, isRejection = false): Proposal => ({
+  app,
+  title: t(isRejection ? "rejectNumber" : "takeBack", { number: String(number) }),
+  body: { Rollback: { Application: app } },
+  undoes: number,
+  isRejection,
+});
 
 /** Rights are rules for names of keys: see `registry/features/appconfig/store/rights.py`. */
 export const rollbackDenial = (app: string): string => writeDenial("key", `config/${app}/rollback`);
@@ -78,6 +90,23 @@ export const difference = (number: number, app: string) =>
 
 export const planOf = (body: Api["ReleaseBody"]): Promise<Plan> =>
   request("PUT", "/v1/release/plan", {}, { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } }).then(exactly<Plan>);
+
+/**
+ * Plans a request, and returns it as it must be sent. A rollback names the shown release only if it
+ * would otherwise be about another, because `Release` needs a finished upgrade.
+ */
+export async function plannedFor(body: Api["ReleaseBody"], undoes?: number): Promise<{ body: Api["ReleaseBody"]; plan: Plan }> {
+  const plan = await planOf(body);
+  const ending = [plan.Undoes, ...(plan.AlsoEnds ?? [])];
+  if (!undoes || !plan.Undoes || ending.every((each) => each === undoes)) return { body, plan };
+  const named = { ...body, Rollback: { ...body.Rollback!, Release: undoes } };
+  try {
+    return { body: named, plan: await planOf(named) };
+  } catch (problem) {
+    if (ending.includes(undoes)) return { body, plan };
+    throw problem;
+  }
+}
 
 export const overridesOf = async (app: string): Promise<{ value: Override[] }> => ({
   value: await request("GET", path("/v1/release/overrides", app)).then(exactly<Override[]>),

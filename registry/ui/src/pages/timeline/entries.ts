@@ -61,7 +61,7 @@ export function toneOf(entry: Entry): Tone {
   const { Kind, Action } = entry;
   if (isNewCheck(entry)) return "plain";
   if (Action === "critical" || Action === "failed") return "bad";
-  if (Kind === "commit" || ["warning", "aborted", "unconfirmed", "held"].includes(Action)) return "warn";
+  if (Kind === "commit" || ["warning", "aborted", "rejected", "unconfirmed", "held"].includes(Action)) return "warn";
   if (Action === "passing" || Action === "joined") return "good";
   return Kind === "key" || Kind === "release" ? "edit" : "plain";
 }

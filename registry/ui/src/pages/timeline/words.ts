@@ -122,6 +122,7 @@ const TERMS: Record<string, [en: string, zh: string]> = {
   running: ["started", "已开始"],
   step: ["rolling out", "灰度中"],
   promoted: ["rolled out", "已全量"],
+  rejected: ["rejected", "已拒绝"],
   aborted: ["rolled back", "已回滚"],
   waiting: ["waits for approval", "待批准"],
   untried: ["served without canaries", "未经试用即下发"],
