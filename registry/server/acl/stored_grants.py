@@ -3,8 +3,10 @@
 import asyncio
 import logging
 import math
+from contextlib import suppress
 from typing import Final
 
+from registry.errors import TwoLeaders
 from registry.server.acl.settings import AclSettings
 from registry.server.consensus import Consensus
 from registry.state.acl.grants import Grant, grant_of
@@ -58,7 +60,8 @@ class StoredGrants:
         # Skip this while writes are frozen: the proposal would fail, and so the request to unfreeze
         # would fail too.
         elif self._consensus.is_leader and not self._machine.freeze.is_on:
-            await propose_setup(self._propose, self._setup)
+            with suppress(TwoLeaders):  # reads go on, with the tokens that exist
+                await propose_setup(self._propose, self._setup)
         return False
 
     async def keep_set_up(self) -> None:
