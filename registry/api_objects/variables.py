@@ -2,7 +2,7 @@
 
 import msgspec
 
-#: The header with which an agent confirms `?expand`. Version 0.11 ignores that parameter.
+#: The header with which an agent confirms `?expand`. The command line of 0.14 fails without it.
 EXPANDED_HEADER = "X-Registry-Expanded"
 
 #: Begins the last line of the format `env`, if that format leaves variables out.
