@@ -539,6 +539,7 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         members=core.members,
         peers=core.peers,
         recorder=core.host.recorder,
+        rival=lambda: core.rivals.name,
         plugins=lambda: core.plugins,
         authorize=access.first_step,
         observer=core.host.observer,

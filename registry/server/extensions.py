@@ -31,6 +31,8 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     members: Members
     peers: Peers
     recorder: Recorder
+    #: Returns the name of another leader of this cluster, or "". Leader tasks pause meanwhile.
+    rival: Callable[[], str]
     #: Returns what plugins contribute now. A reload may change it.
     plugins: Callable[[], ServerPlugins]
     #: The step that checks a write's token. Run it again after a long wait, in case of a

@@ -102,6 +102,7 @@ async def expect_two_leaders(cluster: Cluster, *sides: Sequence[Agent]) -> None:
                 return f"{server.name} finds {found}"
             assert {each["Severity"] for each in told} == {"critical"}
             assert "TLS" not in str(found), found
+            assert "external-checks" not in str(found), found
         return ""
 
     await cluster.within(90, "two leaders", error)
@@ -117,6 +118,8 @@ async def expect_refusals(cluster: Cluster, *sides: Sequence[Agent]) -> None:
     for server in itertools.chain(*sides):
         reply = await cluster.http(server, "PUT", "/v1/kv/side", "refused")
         assert reply.status >= 500, (server.name, reply)
+        assert b"stop one side" in reply.body, (server.name, reply)
+        reply = await cluster.http(server, "GET", "/v1/internal/ui/external-checks")
         assert b"stop one side" in reply.body, (server.name, reply)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.api_objects.diagnostics import ExternalCheck
-from registry.errors import NotLeader, Rejected, Unavailable
+from registry.errors import NotLeader, Rejected, TwoLeaders, Unavailable
 from registry.features.external_checks import esm
 from registry.features.external_checks.calls import (
     HEARTBEAT_S,
@@ -76,6 +76,8 @@ class ExternalChecks:
             self._leadership = None
 
     def _current(self) -> _Leadership:
+        if self._server.consensus.is_leader and (rival := self._server.rival()):
+            raise TwoLeaders(rival)  # after `NotLeader`, the caller would wait for a leader
         if self._leadership is None:
             raise NotLeader(self._server.consensus.leader_id)
         return self._leadership

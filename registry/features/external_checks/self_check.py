@@ -1,11 +1,16 @@
 """Reports the external checks that no prober runs."""
 
 from registry.agent.caller import Caller
+from registry.errors import TwoLeaders
 from registry.features.external_checks.calls import ExternalChecksCall
 from registry.values.findings import Finding
 
 
 async def checks_not_run(caller: Caller) -> list[Finding]:
+    try:
+        checks = await caller.ask(ExternalChecksCall())
+    except TwoLeaders:  # the self-check `leaders` reports it
+        return []
     return [
         Finding(
             severity="warning",
@@ -15,5 +20,5 @@ async def checks_not_run(caller: Caller) -> list[Finding]:
             service=each.service,
             is_public=True,
         )
-        for each in await caller.ask(ExternalChecksCall())
+        for each in checks
     ]
