@@ -6,8 +6,8 @@
 
 A batch is one transaction. When `write` returns, it is in the write-ahead log but not yet durable,
 because SQLite syncs only at checkpoints with `synchronous=NORMAL`. `sync` runs in another thread:
-it makes the log durable with `fsync`, and runs the checkpoints, so that SQLite never starts one
-during a `write`. SQLite compares blobs byte by byte, which is the order that stores must have.
+it makes the log durable with `fsync`, and runs the checkpoints. A `write` waits only for a
+checkpoint. SQLite compares blobs byte by byte, which is the order that stores must have.
 
 A snapshot is a read transaction on its own connection. Staged pairs go to a separate database file.
 `replace` copies them in the same transaction as the deletions, so even a crash leaves all of them
@@ -139,6 +139,8 @@ class SqliteStore(_View):
         self._snapshots: set[_Snapshot] = set()
         self._staged = 0
         self._syncing = threading.Lock()
+        #: Keeps writes and checkpoints apart: before SQLite 3.51.3, they can damage the database.
+        self._changing = threading.Lock()
         super().__init__(_connect(self._path), directory)
         self._checkpoints = _connect(self._path)
         self._log: int | None = None
@@ -180,7 +182,7 @@ class SqliteStore(_View):
     def write(self, batch: Batch) -> None:
         try:
             connection = self._open()
-            with _transaction(connection):
+            with self._changing, _transaction(connection):
                 _apply(connection, batch)
         except sqlite3.Error as error:
             raise self._failed(error) from error
@@ -195,7 +197,8 @@ class SqliteStore(_View):
                 os.fsync(log)
                 if os.fstat(log).st_size > CHECKPOINT_BYTES:
                     # Snapshots can prevent a complete checkpoint; a later one does the rest.
-                    self._checkpoints.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+                    with self._changing:
+                        self._checkpoints.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
             except OSError as error:
                 kind = DiskFull if error.errno == errno.ENOSPC else StorageError
                 text = f"data directory {self.directory}: cannot sync: {error.strerror}"
@@ -233,7 +236,7 @@ class SqliteStore(_View):
         try:
             connection.execute("ATTACH ? AS staged", (str(staged.path),))
             try:
-                with _transaction(connection):
+                with self._changing, _transaction(connection):
                     _apply(connection, before)
                     connection.execute(
                         "INSERT INTO main.pairs SELECT key, value FROM staged.pairs WHERE true "

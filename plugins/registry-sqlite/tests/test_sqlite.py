@@ -91,3 +91,16 @@ def test_a_failed_write_is_rolled_back(tmp_path: Path) -> None:
             store.write(batch)
         assert own(store.scan(b"")) == []
         put(store, (b"c", b"1"))
+
+
+def test_a_checkpoint_and_a_write_hold_one_lock(tmp_path, monkeypatch):
+    monkeypatch.setattr(module, "CHECKPOINT_BYTES", 0)
+    with contextlib.closing(SqliteStore.open(tmp_path)) as store:
+        held = {}
+        for connection in (store._connection, store._checkpoints):
+            connection.set_trace_callback(lambda sql: held.update({sql: store._changing.locked()}))
+        batch = Batch()
+        batch.put(b"key", b"value")
+        store.write(batch)
+        store.sync()
+        assert (held["COMMIT"], held["PRAGMA wal_checkpoint(PASSIVE)"]) == (True, True)
