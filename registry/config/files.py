@@ -16,6 +16,7 @@ from registry.config.key_table import ROOT, Key
 from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
 from registry.errors import ConfigError, closest_name, escape_bytes
 from registry.values.definitions import CheckDefinition, ServiceDefinition
+from registry.values.text.suffixes import format_suffix
 
 _SETTINGS = {name for name, key in ROOT.members.items() if not key.kind.startswith("definition")}
 
@@ -151,7 +152,7 @@ def read_paths(
             yield placeholder(given, Content.UNREADABLE)
             continue
         for path in files:
-            load = formats[f".{config_format}" if config_format else path.suffix]
+            load = formats[f".{config_format}" if config_format else format_suffix(path)]
             yield _read_file(path, load, errors)
 
 
@@ -181,10 +182,10 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
         raise ConfigError(_reason(error), file=given) from None
     except ValueError as error:  # a null byte in the name
         raise ConfigError(str(error), file=given.replace("\0", "\\0")) from None
-    if suffixes is not None and path.suffix not in suffixes:
+    if suffixes is not None and format_suffix(path) not in suffixes:
         known = " or ".join(sorted(suffixes))
         reason = f"the file name must end in {known}, or -config-format be given"
-        if path.suffix in PLUGIN_SUFFIXES:
+        if format_suffix(path) in PLUGIN_SUFFIXES:
             reason += f"; {PLUGIN_REMEDY}"
         raise ConfigError(reason, file=given)
     yield path
@@ -195,7 +196,7 @@ def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Pat
     for path in sorted(directory.iterdir()):
         if path.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
             continue
-        if suffixes is not None and path.suffix not in suffixes:
+        if suffixes is not None and format_suffix(path) not in suffixes:
             continue
         try:
             # Not `is_file`, which returns False if the permission is missing.

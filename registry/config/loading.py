@@ -69,6 +69,7 @@ from registry.plugins.hook_finding import HOOK_NAMES
 from registry.plugins.settings import PluginSelection
 from registry.values.catalog import fold
 from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
+from registry.values.text.suffixes import format_suffix
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"
@@ -261,7 +262,7 @@ def read_service_bodies(
 
     Raises `ConfigError` that names file, line and key.
     """
-    load = file_formats(plugins).get(path.suffix.lower(), load_json)
+    load = file_formats(plugins).get(format_suffix(path), load_json)
     errors = ErrorCollector()
     source = read_source(str(path), text, load(path, text), errors)
     errors.raise_any()
@@ -278,7 +279,7 @@ def read_service_bodies(
 def file_formats(plugins: Plugins | None) -> dict[str, Load]:
     """Return file readers by suffix, built-in ones and those of plugins."""
     of_plugins = plugins.definition_sources() if plugins else []
-    return FORMATS | {entry.suffix: entry.load for entry in of_plugins}
+    return FORMATS | {entry.suffix.lower(): entry.load for entry in of_plugins}
 
 
 def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -> PluginSelection:
@@ -307,7 +308,7 @@ def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
     plugins.preview_settings(plugin_selection(flags).settings)
     formats = file_formats(plugins)
     dependent = {
-        source.suffix
+        source.suffix.lower()
         for record in plugins.readers_of_settings(FORMATS_HOOK)
         for source in plugins.contributions_of(FORMATS_HOOK, record)
     }

@@ -8,6 +8,7 @@ from pathlib import Path
 from registry.config.validation_report import Finding, Verdict
 from registry.errors import escape_bytes
 from registry.runtime.start_state import absolute
+from registry.values.text.suffixes import format_suffix
 
 #: The suffixes that the plugin registry-yaml reads, and the remedy if it is not loaded.
 PLUGIN_SUFFIXES = (".yaml", ".yml", ".toml")
@@ -27,7 +28,7 @@ def files_without_plugin(
     missing = set(PLUGIN_SUFFIXES).difference(suffixes)
     for directory in paths if missing else ():
         for path in _entries(Path(directory)):
-            if path.suffix in missing and str(path) not in read:
+            if format_suffix(path) in missing and str(path) not in read:
                 yield _warning(path, PLUGIN_REMEDY)
 
 
@@ -40,11 +41,11 @@ def unread_definitions(
     for path in (entry for directory in paths for entry in _entries(Path(directory))):
         if str(path) in read:
             continue
-        has_format = path.suffix in suffixes or path.suffix in PLUGIN_SUFFIXES
+        has_format = format_suffix(path) in suffixes or format_suffix(path) in PLUGIN_SUFFIXES
         if not has_format and _has_definition(path) and path.resolve() not in resolved():
             yield _warning(path, f"its name must end in {' or '.join(sorted(suffixes))}")
         for below in _entries(path):
-            is_definition = below.suffix in suffixes and _has_definition(below)
+            is_definition = format_suffix(below) in suffixes and _has_definition(below)
             if is_definition and resolved().isdisjoint((below.resolve(), path.resolve())):
                 yield _warning(below, "move it up, or give its subdirectory as another -config-dir")
 

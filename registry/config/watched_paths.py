@@ -13,6 +13,8 @@ from pathlib import Path
 
 import msgspec
 
+from registry.values.text.suffixes import format_suffix
+
 #: Linux follows at most this many links in one path.
 _LINKS_MAX = 40
 
@@ -39,7 +41,7 @@ class WatchedPaths(msgspec.Struct, frozen=True):
             path in self.targets
             or path in self.places
             or path.parent in self.any_suffix_directories
-            or (path.parent in self.directories and path.suffix in suffixes)
+            or (path.parent in self.directories and format_suffix(path) in suffixes)
         )
 
 

@@ -18,6 +18,7 @@ from registry.errors import ConfigError
 from registry.runtime import start_state
 from registry.runtime.checksummed_files import checksum
 from registry.runtime.private_files import replace_private_file, sync_directory
+from registry.values.text.suffixes import format_suffix
 
 logger = logging.getLogger("registry.agent")
 
@@ -75,7 +76,8 @@ def stored_versions(
         texts = dict.fromkeys(_key(each.name) for each in sources if each.is_file)
     versions = {}
     for source in (each for each in sources if _key(each.name) in texts):
-        suffix = f".{flags.config_format}" if flags.config_format else Path(source.name).suffix
+        own_suffix = format_suffix(Path(source.name))
+        suffix = f".{flags.config_format}" if flags.config_format else own_suffix
         versions[source.name] = _version(source, texts[_key(source.name)], formats.get(suffix))
     read = set(map(_key, versions))
     others = (os.fsdecode(key) for key, text in texts.items() if text is None and key not in read)

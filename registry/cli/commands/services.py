@@ -11,6 +11,7 @@ from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
 from registry.plugins import Plugins
 from registry.values.text.goflags import Flag, integer, pairs_flag
+from registry.values.text.suffixes import format_suffix
 
 ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
 
@@ -109,7 +110,7 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
 
     with brief_plugin_errors():
         plugins = load_all()  # plugins may provide file formats and check types
-        suffixes = {source.suffix for source in plugins.definition_sources()}
+        suffixes = {source.suffix.lower() for source in plugins.definition_sources()}
         bodies = [body for path in _files(paths, suffixes) for body in _bodies_of(path, plugins)]
     if not bodies:
         raise CommandError(f"Error! No service is defined in: {', '.join(paths)}")
@@ -134,6 +135,6 @@ def _files(paths: list[str], suffixes: Set[str]) -> Iterator[Path]:
     """The given files, and the definition files in the given directories, by name."""
     for path in map(Path, paths):
         if path.is_dir():
-            yield from sorted(file for file in path.iterdir() if file.suffix in suffixes)
+            yield from sorted(file for file in path.iterdir() if format_suffix(file) in suffixes)
         else:
             yield path

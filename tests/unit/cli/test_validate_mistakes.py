@@ -171,8 +171,8 @@ def test_unread_definitions_are_named_unless_set_aside(cli: RunCommand, tmp_path
         (tmp_path / "d" / name).write_text(service())
     (tmp_path / "d/agent.env").write_text("A=1")
     unread = re.compile(r"d/(\S+) +this file is not read")
-    assert unread.findall(cli("validate", "d").out) == ["b.conf", "c.JSON", "team/d.json"]
-    assert unread.findall(cli("validate", "d", "d/team").out) == ["b.conf", "c.JSON"]
+    assert unread.findall(cli("validate", "d").out) == ["b.conf", "team/d.json"]
+    assert unread.findall(cli("validate", "d", "d/team").out) == ["b.conf"]
 
 
 @pytest.mark.parametrize(("name", "text"), [("web.json", ""), ("web.hcl", "\n")])

@@ -1154,7 +1154,7 @@ def test_some_flags_reject_an_empty_value(flag: str, reason: str) -> None:
 
 def test_which_files_of_a_directory_are_read(tmp_path: Path) -> None:
     write(tmp_path / "a.json", "")  # an empty file is ignored
-    write(tmp_path / "b.JSON", {"node_name": "not read"})
+    write(tmp_path / "b.txt", {"node_name": "not read"})
     (tmp_path / ".#a.json").symlink_to("me@host.1")  # an editor's lock file
     (tmp_path / ".#b.json").write_text("me@host.1")  # the same, where links are not possible
     (tmp_path / "._a.json").write_bytes(b"\0\5\26\7Mac OS X\xb0")  # from tar on macOS
