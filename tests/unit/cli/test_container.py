@@ -324,3 +324,11 @@ def test_the_compose_example_keeps_its_data_in_volumes() -> None:
     for name, service in compose["services"].items():
         (data_dir,) = data_dirs(command_line(shlex.split(service["command"]), {}))
         assert service["volumes"] == [f"{name}:{data_dir}"]
+
+
+def test_the_compose_example_publishes_its_ports_only_on_loopback() -> None:
+    """Its cluster has no access control, and Docker's published ports bypass a firewall."""
+    services = yaml.safe_load((IMAGE_FILES / "docker-compose.yml").read_text())["services"].values()
+    ports = [port for service in services for port in service.get("ports", [])]
+    assert {port.partition(":")[0] for port in ports} == {"127.0.0.1"}
+    assert not any("network_mode" in service for service in services)
