@@ -16,9 +16,10 @@ def is_application_typo(name: str, known: str) -> bool:
 def is_profile_typo(name: str, known: str) -> bool:
     """Whether a name is the known name in another case, or with a slip inside a longer name.
 
-    Short names are often alike on purpose, as `de` and `dev` are.
+    Short names are often alike on purpose, as `de` and `dev` are. A space around a name is a slip
+    too: it comes from a list such as `prod, eu`.
     """
-    if name.lower() == known.lower():
+    if name.strip().lower() == known.lower():
         return name != known
     return len(known) >= _LETTERS_MIN and (
         _swap_distance(name, known) == 1 or _lacks_letter(name, known, range(1, len(known) - 1))

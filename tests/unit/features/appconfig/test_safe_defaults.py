@@ -32,7 +32,7 @@ async def status_of(agent, profiles):
 
 async def test_a_mistyped_profile_is_refused(agent):
     await apply(agent, FILES)
-    for name in "prd", "Prod", "porD", "DEV", "eu,pod":
+    for name in "prd", "Prod", "porD", "DEV", "eu,pod", "eu,%20prod", "dev%20":
         assert await status_of(agent, name) == 422, name
     assert "did you mean prod?" in (await agent.send("GET appconfig/web?profile=prd")).text
     assert await agent.status(PLAN, body=setting("db", "x", Profile="prd")) == 400
