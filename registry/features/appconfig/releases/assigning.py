@@ -2,7 +2,7 @@
 
 import re
 import uuid
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -48,9 +48,11 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
+from registry.values.text.quote import first_few
 
 #: The limit for the JSON of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
+_PROFILES_NAMED_MAX: Final = 3
 
 Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
 
@@ -66,6 +68,8 @@ async def draft_assignments(
     assignments = attempt.proposal.assignments
     for each in assignments:
         _validate_assignment(each)
+    if not is_from_plugin:
+        _validate_unambiguous(assignments)
     by_application = grouped(assignments, lambda each: each.application)
     attempt.plan.claims = sorted(by_application)
     attempt.validate_right(by_application)
@@ -110,15 +114,38 @@ async def _assigned(
     for each, value in zip(assignments, values, strict=True):
         target = each.profile, each.name
         old = overrides.pop(target, None)
-        where = f"{each.name} in {each.application} ({scope_of(each.profile)})"
         if each.value is None:
             if old is None and target not in unfinished:
-                raise NotFound(f"there is no override of {where}: see `registry release status`")
+                raise NotFound(_no_override_text(each, draft.base))
             continue
         if len(value.encode()) > VALUE_BYTES_MAX:
-            raise InvalidInput(f"the value of {where} has over {VALUE_BYTES_MAX >> 10} KiB")
+            raise InvalidInput(
+                f"the value of {_place_of(each)} has over {VALUE_BYTES_MAX >> 10} KiB"
+            )
         overrides[target] = await make(each, value)
     return replace(draft.base, overrides=tuple(overrides.values()))
+
+
+def _place_of(each: Assignment) -> str:
+    return f"{each.name} in {each.application} ({scope_of(each.profile)})"
+
+
+def _no_override_text(wanted: Assignment, revision: Revision) -> str:
+    """Say that there is nothing to unset, and with which flag the same name is set."""
+    text = f"there is no override of {_place_of(wanted)}"
+    profiles = sorted(each.profile for each in revision.overrides if each.name == wanted.name)
+    if flags := [f"with -profile={each}" if each else "without -profile" for each in profiles]:
+        return f"{text}. It is set {first_few(flags, _PROFILES_NAMED_MAX)}"
+    return f"{text}: see `registry release status {wanted.application}`"
+
+
+def _validate_unambiguous(assignments: Iterable[Assignment]) -> None:
+    """Raise `InvalidInput` if a setting is given two values, since only one could be served."""
+    values: dict[tuple[str, str, str], str] = {}
+    for each in assignments:
+        target = each.application, each.profile, each.name
+        if each.value is not None and values.setdefault(target, each.value) != each.value:
+            raise InvalidInput(f"{_place_of(each)} is given two different values: leave one out")
 
 
 def _validate_targets(

@@ -148,3 +148,20 @@ async def test_commands_print_numbers_as_written(vault, release):
     assert "10.50 -> 19.90" in (await release("set", "web", "price=19.90")).text
     assert "10.50 -> 19.90" in (await release("diff", "2")).text
     assert '"New": 19.90' in (await release("diff", "2", "-format=json")).text
+
+
+async def test_one_command_cannot_give_a_setting_two_values(vault, release):
+    await apply(vault, FILES)
+    done = await release("set", "web", "db.pool=1", "up=false", "db.pool=2")
+    assert (done.status, "db.pool in web (all profiles) is given two" in done.text) == (1, True)
+    assert (await read(vault, "web"))["up"] is True
+    assert (await release("set", "web", "db.pool=2", "db.pool=2")).status == 0
+
+
+async def test_unset_names_the_profiles_that_have_the_override(vault, release):
+    await apply(vault, FILES)
+    await release("set", "web", "-profile=prod", "db.pool=1")
+    await release("set", "web", "up=false")
+    assert "It is set with -profile=prod" in (await release("unset", "web", "db.pool")).text
+    assert "It is set without -profile" in (await release("unset", "web", "-profile=eu", "up")).text
+    assert "see `registry release status web`" in (await release("unset", "web", "down")).text
