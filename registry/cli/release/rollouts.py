@@ -168,6 +168,11 @@ def promote(call: Invocation) -> None:
     if not (known and known.rollout):
         raise CommandError(f"Error! no release of {screen.plain(app)} is being rolled out")
     number = known.rollout.release
+    if known.rollout.state == "waiting":
+        raise CommandError(
+            f"Error! Nothing was promoted: release {number} of {screen.plain(app)} needs approval "
+            "first, and no other release is being rolled out"
+        )
     if named and named != number:
         raise CommandError(f"Error! {screen.plain(other_rollout_text(app, named, number))}")
     with fails_as("Error reading the rollout"):

@@ -89,7 +89,7 @@ def _print_without_rollouts(
     apps = outcome.applications
     if ended := [each for each in apps if each.action == "ends"]:
         words = "replaced" if ended[0].state == "replaced" else "rolled back"
-        if outcome.undoes and was_rejected(call, outcome.undoes, ended[0].application):
+        if was_rejected(call, outcome.undoes or ended[0].release, ended[0].application):
             words = "rejected"
         names = [each.application for each in ended]
         current = current_text(names, read_applications(call, names))

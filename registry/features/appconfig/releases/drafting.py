@@ -377,7 +377,7 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
     ownership = _claim(attempt, (), (), reader)
     own = [app for app, row in ownership.rows.items() if row.repository == name]
     if not (own or get_repository(reader, name).claims):
-        raise NotFound(f"there is no repository {name}: see the list of repositories")
+        raise NotFound(f"there is no repository {name}: see `registry release status`")
     attempt.validate_stored_right(own)
     for app in own:
         draft = attempt.load(app, reader)

@@ -96,6 +96,8 @@ def rollback_target(
     """Return the release to go back to; 0 means `before`. Raises `NotFound`, `InvalidInput`."""
     app = current.app
     see = f"see `registry release list -app={current.app}`"
+    if not (current.has_row or current.repository):
+        raise NotFound(f"there is no application {app}: see `registry release status`")
     if number:
         found = next(served_releases(reader, current, number), None)
         if found is None or found.number != number:

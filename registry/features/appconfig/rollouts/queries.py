@@ -174,7 +174,7 @@ class GetRollout(
                 or last_rollout(reader, self.app)
             )
         if rollout is None:
-            text = "the application has no such release: see the list of releases"
+            text = "the application has no such release: see `registry release list`"
             return 0, Refused(text, "not-found")
         rollout = carrier_of(reader, rollout)
         if not self.is_brief:

@@ -234,9 +234,9 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_rejected(self) -> bool:
-        """Whether a person has ended the release before any instance could get it."""
-        is_ended = self.state is State.ABORTED and self.why.cause in ("rejected", "rolled-back")
-        return is_ended and not self.began_index
+        """Whether the release was ended before any instance could get it, as by a revert."""
+        endings = "", "rejected", "rolled-back"  # the other causes mean held or served files
+        return self.state is State.ABORTED and self.why.cause in endings and not self.began_index
 
     @property
     def awaits_recovery(self) -> bool:

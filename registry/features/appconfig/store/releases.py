@@ -108,7 +108,8 @@ def may_see(permissions: Permissions, release: Release) -> bool:
 
 
 def unknown_release(number: int) -> Refused:
-    text = f"release {number} is not stored, or the token may not read it: see the list of releases"
+    see = "see `registry release list`"
+    text = f"release {number} is not stored, or the token may not read it: {see}"
     return Refused(text, "not-found")
 
 

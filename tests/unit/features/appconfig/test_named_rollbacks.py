@@ -174,3 +174,26 @@ async def test_an_instance_that_does_not_go_back_is_no_success(vault, release):
 
 def _has_release(instance):
     return instance.get("Release")
+
+
+async def test_a_waiting_release_that_a_revert_ends_is_rejected(vault, release, tmp_path):
+    await apply(vault, FILES)
+    await vault.ok("PUT release/approve/1", await vault.token(key="=approvals/web:write"))
+    await apply(vault, FILES | {"web/prod.yaml": "a: 2"})
+    await release("export", "1", str(served := tmp_path / "served"))
+    done = await release("apply", str(served), "-m=Revert")
+    assert (done.status, "was rejected" in done.text) == (0, True)
+    assert "rejected (web)" in (await release("list")).text
+
+
+@pytest.mark.parametrize("number", [3, 4])
+async def test_promote_does_not_call_a_waiting_release_running(vault, release, number):
+    await prepare(vault)
+    done = await release("promote", "web", f"-release={number}")
+    assert (done.status, "needs approval" in done.text) == (1, True)
+
+
+async def test_a_rollback_of_a_mistyped_application_says_so(vault, release):
+    await apply(vault, {"web/default.yaml": "a: 1"})
+    assert "there is no application wbe" in (await release("rollback", "wbe")).text
+    assert "web has no earlier release" in (await release("rollback", "web")).text
