@@ -16,6 +16,7 @@ from registry.membership.agent_tags import feature_level_of
 from registry.server.peers.members import validate_level
 from registry.server.server import Server
 from registry.state.cluster import cluster_identity
+from registry.state.level import WRITING_LEVEL
 from registry.values.fields.levels import Need
 from registry.values.findings import UPGRADE, Finding
 from registry.values.members import MemberStatus
@@ -30,11 +31,13 @@ def open_upgrade(server: Server) -> list[Finding]:
     newest = _newest_level(server)
     if present >= newest or not cluster_identity(server.machine.reader).id:
         return []
+    # The first leader raises the data of an older version to this level, without a finish.
+    old = "version 0.12, but no further" if present <= WRITING_LEVEL else "the old version"
     note = Finding(
         check=UPGRADE,
         severity="note",
         text=f"An upgrade from feature level {present} to {newest} is open, so you can still go "
-        "back to the old version. Some new features are off until you finish the upgrade.",
+        f"back to {old}. Some new features are off until you finish the upgrade.",
         remedy=f"To keep the new version, upgrade all agents and run {FINISH_COMMAND}.",
     )
     return [note]

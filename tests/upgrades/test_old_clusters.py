@@ -63,6 +63,21 @@ def test_a_follower_applies_the_entries_that_an_old_version_has_left(applied: in
     assert restarted.checksum() == leader.checksum()
 
 
+@pytest.mark.parametrize(
+    ("name", "way_back"),
+    [("0.11.0", "version 0.12, but no further"), ("0.14.0", "the old version")],
+)
+def test_status_promises_only_the_way_back_that_exists(
+    tmp_path: Path, name: str, way_back: str
+) -> None:
+    VERSIONS[name].write_directory(tmp_path / "data")
+    with server_in(tmp_path) as agent:
+        agent.client.kv_put("later", b"1")
+        findings = partial(agent.client.get, "/v1/operator/findings")
+        wait_until(lambda: b"go back to" in findings().body, "the note on the upgrade")
+        assert f"go back to {way_back}." in findings().body.decode()
+
+
 def test_an_old_snapshot_is_restored_while_an_upgrade_is_open(tmp_path: Path) -> None:
     VERSIONS["0.14.0"].write_directory(tmp_path / "data")
     with server_in(tmp_path) as agent:
