@@ -121,6 +121,13 @@ async def _query(client: httpx.AsyncClient, query: str, at_ms: int) -> float:
         text = body[:300].decode(errors="replace")
         raise QueryFailed(f"Prometheus answered {response.status_code}: {text}")
     match json.loads(body):
+        case {"isPartial": True}:  # VictoriaMetrics
+            raise QueryFailed("the answer is partial")
+        # Thanos names a missing store here. Remarks about the query itself begin with "PromQL".
+        case {"warnings": [*warnings]} if lacks := [
+            each for each in map(str, warnings) if not each.startswith("PromQL ")
+        ]:
+            raise QueryFailed(f"the answer may be partial: {lacks[0][:300]}")
         case {"data": {"resultType": "vector", "result": []}}:
             return math.nan
         case {"data": {"resultType": "vector", "result": [{"value": [_, str(value)]}]}}:

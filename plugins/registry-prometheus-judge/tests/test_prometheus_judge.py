@@ -89,6 +89,26 @@ async def test_verdicts(stub: Stub, own: str, others: str, metric: Any, expected
     assert await verdict(stub, STEP, own, others, "1", **metric) == expected
 
 
+@pytest.mark.parametrize(
+    ("remark", "is_whole"),
+    [
+        ({"isPartial": True}, False),
+        ({"warnings": ["receive series from store-1: connection refused"]}, False),
+        ({"isPartial": False}, True),
+        ({"warnings": ["PromQL warning: encountered a mix of histograms and floats"]}, True),
+    ],
+)
+async def test_partial_data_gives_no_verdict(stub, remark, is_whole):
+    answer = {"data": {"resultType": "vector", "result": [{"value": [0, "1"]}]}} | remark
+    stub.answers["POST /api/v1/query"] = lambda _: (200, json.dumps(answer).encode())
+    judging = judge(msgspec.convert(section(stub.address), Settings), STEP)
+    if is_whole:
+        assert (await judging).result == "pass"
+    else:
+        with pytest.raises(QueryFailed, match="partial"):
+            await judging
+
+
 async def test_each_instance_needs_data_to_pass_but_not_to_fail(stub: Stub) -> None:
     both = replace(STEP, instances=(A, B), others=())
     assert await verdict(stub, both, "0", "0", "2") == "pass"
