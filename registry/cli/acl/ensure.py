@@ -40,6 +40,8 @@ _ANSWER_S = 30.0
 #: Accessor IDs are derived from this UUID and the token's name. Never change it, or the command
 #: would no longer recognize the tokens that it has created.
 _ACCESSOR_NAMESPACE = uuid.UUID("6d1c0b0e-52f4-4c7b-9a35-e8b7f3a94d21")
+#: The command recognizes its policies by this description, so it must never change either.
+_DESCRIPTION = "Written by `acl token ensure`"
 _KEPT = "Former tokens stay valid while agents may use them"
 
 
@@ -116,7 +118,7 @@ def _ensure_all(
 ) -> list[str]:
     """Create or replace the tokens, and return the names of the former tokens that still exist.
 
-    An unusable secret raises `CommandError` before any write.
+    An unusable secret or name raises `CommandError` before any write.
     """
     wanted = _read_secrets(declared)
     outdated = _outdated_tokens(wanted, existing)
@@ -124,8 +126,8 @@ def _ensure_all(
         raise CommandError(
             f'The token "{own["Description"]}" cannot replace itself. Use another token for this'
         )
-    for each in declared:
-        ensure_policy(client, each.name, each.rules, "Written by `acl token ensure`")
+    for each in _with_other_rules(client, declared):
+        ensure_policy(client, each.name, each.rules, _DESCRIPTION)
     in_grace = _in_grace(wanted, existing, grace_s)
     former = {
         secret: token
@@ -150,6 +152,22 @@ def _ensure_all(
         }
         ensure_token(client, token, kept)
     return sorted({token["Description"] for token in spared.values()})
+
+
+def _with_other_rules(client: Client, declared: Sequence[_Declared]) -> list[_Declared]:
+    """Return the tokens whose policy must be written. Raises `CommandError` if one is not ours."""
+    changed = []
+    for each in declared:
+        found = find_policy(client, each.name)
+        if found.get("Rules") == each.rules:
+            continue
+        if found and found.get("Description") != _DESCRIPTION:
+            raise CommandError(
+                f"The policy {found['Name']} has other rules, and this command has not made it. "
+                "Choose another Name, or rename that policy"
+            )
+        changed.append(each)
+    return changed
 
 
 def _in_grace(

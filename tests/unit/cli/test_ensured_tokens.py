@@ -280,3 +280,18 @@ def test_a_watch_repairs_the_restore_of_another_installation(admin: Client) -> N
             wait_until(lambda: may_read(admin, secret, "a"), "the token", seconds=60)
         finally:
             process.kill()
+
+
+def test_only_a_policy_of_the_command_is_overwritten(cli, admin):
+    def ensure(name, rules):
+        Path(f"{name}.token").write_text(str(uuid.uuid5(uuid.NAMESPACE_DNS, name)))
+        declared = [{"Name": name, "SecretFile": f"{name}.token", "Rules": rules}]
+        Path("tokens.json").write_text(json.dumps(declared))
+        status = cli(*ENSURE, "tokens.json").status
+        return status, admin.get(f"/v1/acl/policy/name/{name}").json()["Rules"]
+
+    reads, writes = 'operator = "read"', 'operator = "write"'
+    admin.put("/v1/acl/policy", json_body={"Name": "hand-made", "Rules": writes})
+    assert ensure("hand-made", reads) == (1, writes)
+    assert ensure("ensured", reads) == (0, reads)
+    assert ensure("ensured", writes) == (0, writes)
