@@ -5,12 +5,14 @@ Digits never count, because `eu12`, `eu21` and `eu2` are three ordinary names.
 
 from typing import Final
 
+from registry.characters import fold
+
 _LETTERS_MIN: Final = 4
 
 
 def is_application_typo(name: str, known: str) -> bool:
     """Whether two different names differ only by case, or by two swapped letters."""
-    return name != known and (name.lower() == known.lower() or bool(_swap_distance(name, known)))
+    return name != known and (fold(name) == fold(known) or bool(_swap_distance(name, known)))
 
 
 def is_profile_typo(name: str, known: str) -> bool:
@@ -19,7 +21,7 @@ def is_profile_typo(name: str, known: str) -> bool:
     Short names are often alike on purpose, as `de` and `dev` are. A space around a name is a slip
     too: it comes from a list such as `prod, eu`.
     """
-    if name.strip().lower() == known.lower():
+    if fold(name.strip(" \t")) == fold(known):
         return name != known
     return len(known) >= _LETTERS_MIN and (
         _swap_distance(name, known) == 1 or _lacks_letter(name, known, range(1, len(known) - 1))
@@ -35,8 +37,7 @@ def is_parameter_typo(name: str, known: str) -> bool:
 
 def _lacks_letter(short: str, long: str, places: range) -> bool:
     return len(short) + 1 == len(long) and any(
-        long[at].isalpha() and (long[:at] + long[at + 1 :]).lower() == short.lower()
-        for at in places
+        long[at].isalpha() and fold(long[:at] + long[at + 1 :]) == fold(short) for at in places
     )
 
 
@@ -44,7 +45,7 @@ def _swap_distance(first: str, second: str) -> int:
     """Return how far apart the two letters are whose swap gives the other name, or 0."""
     if len(first) != len(second) or not (first + second).isascii():
         return 0
-    first, second = first.lower(), second.lower()
+    first, second = fold(first), fold(second)
     match [at for at in range(len(first)) if first[at] != second[at]]:
         case [a, b] if (pair := first[a] + first[b]).isalpha() and pair == second[b] + second[a]:
             return b - a
