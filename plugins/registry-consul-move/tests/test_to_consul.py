@@ -160,6 +160,7 @@ def test_a_later_run_refuses_a_plan_that_another_token_wrote_into_consul() -> No
 def test_clients_get_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CONSUL_HTTP_AUTH", "user:password")
     monkeypatch.setattr("http.client.HTTPConnection.connect", Mock())
+    monkeypatch.setattr("registry.client.connector.keep_alive", Mock())
     monkeypatch.setattr("http.client.HTTPConnection.request", sent := Mock(side_effect=OSError))
     monkeypatch.setattr(arrival.Arrivals, "_coordinates", lambda _: {})
     arrival.Arrivals(Client(Settings("127.0.0.1:1", token="management")), PLAN).await_all(0)

@@ -20,6 +20,7 @@ from uvicorn.server import ServerState
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.connections.deadlines import Deadlines
 from registry.http.connections.protocol import PIPELINED_MAX
+from registry.http.operations import Parameter
 from registry.http.server import HttpServer
 from registry.testing.ports import free_ports
 from support.access.secure_agents import config_of
@@ -38,7 +39,7 @@ def echo(server: HttpServer) -> HttpServer:
     routes = Routes()
     was_used = ContextVar("was_used", default=False)
 
-    @routes.put("/echo")
+    @routes.put("/echo", Parameter("q", "Any text."))
     async def show(request: ApiRequest) -> ApiResponse:
         body = (await request.body()).decode()
         seen = {

@@ -218,6 +218,9 @@ async def test_a_view_that_wakes_its_read_for_nothing_does_not_stop_the_loop() -
                 self.result = ReadResult(index=2, value=None)
 
     class OneView(Views):
+        def peek(self, query: Query, token: str) -> View:
+            return view
+
         async def open(self, query: Query, token: str) -> View:
             return view
 

@@ -44,7 +44,7 @@ async def test_no_operation_serves_a_token_without_permissions(agent: Guarded) -
             "check/update/": {"Status": "passing"},
         }
         body = bodies.get(pattern.removeprefix("/v1/agent/"), {"Name": "x"})
-        request = f"{method} {pattern}{name}?enable=true"
+        request = f"{method} {pattern}{name}" + "?enable=true" * ("maintenance" in pattern)
         answer = await agent.send(request, token, body)
         if answer.status_code == 200:
             assert (method, guard.name, len(answer.json())) == ("GET", EACH, 0), request

@@ -100,7 +100,7 @@ def full() -> Replica:
         KvSet(key=b"config/large", value=bytes(50_000)),
         KvDelete(key=b"config/large"),
         SessionDestroy(id=sessions[2].id),  # its delay still gets a date
-        RaiseLevel(to=FEATURE_LEVEL),
+        RaiseLevel(to=6),  # the last level whose releases write `config-exemption`
         TidyVersions(),
         SetVersioning(limits=Limits(bytes_max=40_000)),
         *(Register(node="n", skip_node_update=True, checks=(each,)) for each in flaps * 6),
@@ -134,6 +134,7 @@ def full() -> Replica:
         Register(node="n", skip_node_update=True, checks=(flaps[0],)),
         report_of("web", "n", "web-1"),
         release_of({"web": {"a": 1}}, repository="config"),
+        RaiseLevel(to=FEATURE_LEVEL),
         RecordCommit(commit=Commit(repository="config", id="c0ffee", head=1)),
         release_of({"web": {"a": 2}}, terms=Terms()),
         release_of({"web": {"a": 3}}, terms=Terms()),
