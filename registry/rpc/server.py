@@ -92,6 +92,11 @@ class RpcServer(Acceptor[Session]):
                     self.close_all()
         finally:
             self._tasks = None
+            self.close_port()
+
+    def close_port(self) -> None:
+        """Free the port. `run` does that too, unless it is cancelled before it has begun."""
+        if self._socket is not None:
             self._socket.close()
 
     def _may_start_tls(self, received: bytes) -> bool:

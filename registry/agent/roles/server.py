@@ -315,6 +315,7 @@ class ServerRole(AgentRole):
 
     @override
     def close(self) -> None:
+        self.server.network.rpc.close_port()
         self._store.close()
 
 
