@@ -54,7 +54,10 @@ class Hosts:
         return main([*words, f"-dir={self.files.path}"])
 
     def rotate(self, *words: str) -> int:
-        return self.run("rotate", words[0], "-wait=1m", "-deploy=copy", *words[1:])
+        has_own = any(each.startswith("-deploy=") for each in words)
+        return self.run(
+            "rotate", words[0], "-wait=1m", *["-deploy=copy"] * (not has_own), *words[1:]
+        )
 
     def add(self, role: str, name: str) -> None:
         assert self.run("init", "-add", f"-{role}={name}={self.address(name)}") == 0

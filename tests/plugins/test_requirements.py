@@ -1,6 +1,7 @@
 """What happens if a plugin needs other versions of packages than the agent or the tests do."""
 
 import os
+import re
 import subprocess
 import sys
 import zipfile
@@ -72,10 +73,12 @@ def test_extras_and_markers_decide_what_is_needed(site: Path) -> None:
     install(site, "grpcio", "1.0")
     status, output = run(site, "plugins check")
     assert status == 1
-    assert [line.partition(";")[0] for line in output.splitlines() if " needs " in line] == [
+    too_old = "needs grpcio, but grpcio 1.0 is installed, and bystander needs grpcio<1.1"
+    lines = re.sub(r"grpcio>=[\d.]+", "grpcio", output).splitlines()
+    assert [line.partition(";")[0] for line in lines if " needs " in line] == [
+        f"grpcio-health-checking {too_old}",
         "my_lib needs d, which is not installed",
-        "registry-agent needs grpcio>=1.60, but grpcio 1.0 is installed, "
-        "and bystander needs grpcio<1.1",
+        f"registry-agent {too_old}",
         "team needs c, which is not installed",
     ]
 
@@ -106,7 +109,9 @@ def test_only_the_packages_of_an_archive_constrain_a_plugin(
         path, info = tmp_path / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
         with zipfile.ZipFile(path, "w") as file:
             file.writestr(f"{info}/METADATA", metadata(name, version, *needs))
-            file.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+            file.writestr(
+                f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+            )
             file.writestr(f"{info}/RECORD", "")
         return str(path)
 

@@ -12,6 +12,17 @@ from typing import Any, Self
 
 from registry.testing import free_ports, wait_until
 
+from .messages import message_classes
+
+
+def encoded(*values: int | bytes) -> bytes:
+    """A message with these values in its first fields, for the calls of an administrator."""
+    kinds = ("bytes" if isinstance(each, bytes) else "uint64" for each in values)
+    fields = {f"f{number}": (number, kind) for number, kind in enumerate(kinds, 1)}
+    given = (each if isinstance(each, bytes) else int(each) for each in values)
+    message = message_classes({"Any": fields})["Any"](**dict(zip(fields, given, strict=True)))
+    return bytes(message.SerializeToString())
+
 
 def missing() -> str:
     """The reason to skip tests that need etcd, or ""."""

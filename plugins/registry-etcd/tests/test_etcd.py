@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 import pytest
 from registry_etcd.messages import message_classes
+from registry_etcd.testing import encoded
 
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -60,18 +61,6 @@ async def log_on(tmp_path: Path) -> AsyncIterator[Opener]:
             return log
 
         yield open_log
-
-
-def encoded(*values):
-    """A message of any type, with these values in its first fields."""
-    fields = {
-        f"f{at}": (at, "bytes" if isinstance(it, bytes) else "uint64")
-        for at, it in enumerate(values, 1)
-    }
-    given = (it if isinstance(it, bytes) else int(it) for it in values)
-    return message_classes({"Any": fields})["Any"](
-        **dict(zip(fields, given, strict=True))
-    ).SerializeToString()
 
 
 def field_of(message, number, kind):

@@ -101,7 +101,7 @@ class RunningEngine:
         async with aclosing(_module("etcd", ".client").EtcdClient(root)) as client:
 
             async def call(method: str, *fields: str) -> Any:
-                request = _module("etcd", ".wire").encode(*enumerate(map(str.encode, fields), 1))
+                request = _module("etcd", ".testing").encoded(*map(str.encode, fields))
                 return await client.call(f"Auth/{method}", request)
 
             if b"app" not in await call("UserList"):
