@@ -12,8 +12,6 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from registry_etcd.messages import message_classes
-from registry_etcd.testing import encoded
 
 # Import the package from the source tree, so that the tests need no installation.
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
@@ -23,7 +21,8 @@ from registry_etcd.client import EtcdClient
 from registry_etcd.layout import SPAN
 from registry_etcd.log import EtcdLog
 from registry_etcd.member import EtcdError, EtcdRefused, read_quota_bytes
-from registry_etcd.testing import LocalEtcd, missing
+from registry_etcd.messages import message_classes
+from registry_etcd.testing import LocalEtcd, encoded, missing
 
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.runtime import certificates

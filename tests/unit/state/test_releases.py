@@ -169,7 +169,7 @@ def test_results_are_the_same_while_locks_are_being_released(
             return without_indexes(applied(replica, command))
 
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", tree_keys_max)
-    monkeypatch.setattr(kv, "_SKIP_AFTER", 1)
+    monkeypatch.setattr(locks, "_SKIP_AFTER", 1)
     times_due = 0
     for number in range(HISTORIES):
         whole = Replica()
