@@ -85,6 +85,11 @@ class EveryStep(replay.CaseRun):
         try:
             for step, departed in zip(self.case["steps"], self._departed["steps"], strict=True):
                 self._variants = [step] if departed == step else [step, departed]
+                if departed != step and departed.get("expect", {}).get("status") == 400:
+                    # A client agent of Consul passes on the text of a refusal, but with 500.
+                    self._variants.append(
+                        departed | {"expect": departed["expect"] | {"status": 500}}
+                    )
                 label = step.get("do") or " ".join(map(str, next(iter(step.items()))))
                 outcomes.append(Outcome(label, self._differences(step)))
             return [*outcomes, Outcome("index order", [self.order_problems()])]
