@@ -12,14 +12,13 @@ class KvVersions(Struct, frozen=True):
     """
 
     #: Versions are kept for keys with these prefixes; "" matches all keys. Removing a prefix
-    #: deletes its versions. If omitted, the cluster keeps its current list, initially
-    #: `["config/"]`.
+    #: deletes its versions. Default: the cluster's current list, initially `["config/"]`.
     prefixes: tuple[str, ...] = ()
-    #: The most versions of one key. If omitted, the cluster keeps its limit, initially 100.
+    #: The most versions of one key. Default: the cluster's current limit, initially 100.
     versions_max: int = 0
-    #: How long a version is kept after it was replaced. If omitted, the cluster keeps its limit,
+    #: How long a version is kept after it was replaced. Default: the cluster's current limit,
     #: initially 90 days.
     age_max_ns: int = 0
-    #: The maximum total size of all replaced versions. Beyond it, the oldest are deleted. If
-    #: omitted, the cluster keeps its limit, initially 64 MiB.
+    #: The maximum total size of all replaced versions. Beyond it, the oldest are deleted. Default:
+    #: the cluster's current limit, initially 64 MiB.
     bytes_max: int = 0
