@@ -200,7 +200,12 @@ def test_hosts_that_are_added_after_all_rotations_work(
 ) -> None:
     former = site.admin().settings
     shutil.copytree(site.files.admin, saved := site.root / "saved")
+    assert site.run("init", "-add", "-user=ci") == 0
     assert [site.rotate(kind) for kind in KINDS] == [0, 0, 0]
+    user = site.files.users / "ci"
+    files = {"ca_file": "ca.pem", "client_cert": "cli-ci.pem", "client_key": "cli-ci-key.pem"}
+    renewed = former._replace(**{key: str(user / name) for key, name in files.items()})
+    assert Client(renewed).get("/v1/status/peers").json()
     site.add("server", "b")
     site.add("client", "late")
     site.works()

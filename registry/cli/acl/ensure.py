@@ -248,14 +248,19 @@ def _outdated_tokens(
     return outdated
 
 
-def with_leader[T](servers: Sequence[Client], wait_s: float, work: Callable[[Client], T]) -> T:
+def with_leader[T](
+    servers: Sequence[Client],
+    wait_s: float,
+    work: Callable[[Client], T],
+    failure: str = "Error creating the tokens",
+) -> T:
     """Try `work` on one server after the other, until it succeeds.
 
     Raises `CommandError` if the cluster refuses, or has no leader for `wait_s`.
     """
     deadline = time.monotonic() + wait_s
     for attempt, server in enumerate(itertools.cycle(servers)):
-        with fails_as("Error creating the tokens"):
+        with fails_as(failure):
             try:
                 return work(server)
             except (AgentUnreachable, ApiError) as error:

@@ -63,6 +63,10 @@ class Host(Struct, frozen=True):
     def url_address(self) -> str:
         return f"[{self.address}]" if ":" in self.address else self.address
 
+    @property
+    def https_url(self) -> str:
+        return f"https://{self.url_address}:{HTTPS_PORT}"
+
 
 class Primary(Struct, frozen=True):
     """How the servers of a secondary datacenter reach the primary datacenter."""
@@ -188,6 +192,23 @@ def host_files(
         "secrets.keys": keys_in_use(secrets.secrets_keys),
         **_certificate_files("server", cluster, secrets, ["127.0.0.1", host.address]),
     }
+
+
+def with_servers(text: str, address: str, before: Cluster, after: Cluster) -> str:
+    """Return the `agent.json` of the host at `address`, with the servers of `after` to join.
+
+    The operator's own entries stay. A list that names none of the former servers is the operator's
+    own, and does not change.
+    """
+    config = json.loads(text)
+    listed = config.get("retry_join")
+    former = [each.url_address for each in before.servers if each.address != address]
+    wanted = [each.url_address for each in after.servers if each.address != address]
+    if not isinstance(listed, list) or (listed and not any(each in former for each in listed)):
+        return text
+    changed = [each for each in listed if each in wanted or each not in former]
+    changed += [each for each in wanted if each not in changed]
+    return text if changed == listed else _json(config | {"retry_join": changed})
 
 
 def audit_settings(data_dir: Path) -> dict[str, Any]:

@@ -3,13 +3,15 @@
 admin/         the authority's key, the management token, env.sh; it goes to no host
 server.json    the settings of all servers, which the operator edits; client.json likewise
 hosts/NAME/    the configuration directory of one agent, with a link to one of those two files
+users/NAME/    a certificate and env.sh for a person or a CI job
 data/          data, logs and process ids of the agents that run on this machine
 """
 
 import fcntl
 import json
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+import shutil
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -24,7 +26,6 @@ from registry.cli.init.cluster import (
     CONFIG_DIR,
     DATA_DIR,
     DOMAIN,
-    HTTPS_PORT,
     SERVER_SETTINGS,
     Cluster,
     Files,
@@ -38,8 +39,10 @@ from registry.cli.init.cluster import (
     new_id,
     replication_token,
     shared_files,
+    with_servers,
 )
 from registry.cli.init.tokens import Revocations
+from registry.cli.init.users import certificate_of, user_files
 from registry.cli.json_input import parse_json
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
@@ -66,6 +69,7 @@ class ClusterDirectory:
         self.path = path
         self.admin = path / "admin"
         self.hosts = path / "hosts"
+        self.users = path / "users"
         self.data = path / "data"
         self._description = self.admin / "cluster.json"
         self._journal = self.admin / "unwritten-files.json"
@@ -95,20 +99,30 @@ class ClusterDirectory:
         _write(self.admin, dict(zip(SECRET_FILES, secrets, strict=True)))
         _write(self.admin, for_cli | {"env.sh": self._variables(servers[0])})
         self._write_hosts(cluster, hosts)
+        self.replace(self.described(cluster))
 
-    def add(self, hosts: Sequence[Host]) -> None:
-        """Write further hosts. Raises `CommandError` if a name or a server's address is in use."""
+    def add(self, hosts: Sequence[Host], users: Sequence[str] = ()) -> list[Path]:
+        """Write further hosts and users, and return the files of the others that have changed.
+
+        Raises `CommandError` if a name or a server's address is in use.
+        """
         self.cluster()  # if the directory is missing, fail here with a clear message
         with self.locked():
-            self._add(hosts)
+            return self._add(hosts, users)
 
-    def _add(self, hosts: Sequence[Host]) -> None:
+    def _add(self, hosts: Sequence[Host], users: Sequence[str]) -> list[Path]:
         cluster = self.cluster()
+        taken = {each.name.lower() for each in self.users.glob("*")}
+        for user in users:
+            if user.lower() in taken:
+                raise CommandError(f"{self.users / user} exists: copy it, or choose another name")
+            taken.add(user.lower())
         names = {each.name.lower() for each in self.hosts.iterdir()}
         for host in hosts:
             if host.name.lower() in names:
                 raise CommandError(
-                    f"{self.hosts / host.name} exists: delete it to replace the host"
+                    f"{self.hosts / host.name} exists: to replace the host, first run "
+                    f"`{PROGRAM} init -remove` for it"
                 )
             if not (settings := self.path / host.settings_file).exists():
                 raise CommandError(f"{settings} is missing: copy it from one of the hosts")
@@ -116,7 +130,54 @@ class ClusterDirectory:
         kept = [each for each in cluster.servers if each.name not in replaced]
         validate_hosts([*kept, *hosts])
         servers = (*kept, *(each for each in hosts if each.is_server))
-        self._write_hosts(msgspec.structs.replace(cluster, servers=servers), hosts)
+        after = msgspec.structs.replace(cluster, servers=servers)
+        changed = self._referring_files(cluster, after)
+        self._write_hosts(after, hosts)
+        self.replace(changed | self.described(after))
+        for user in users:
+            files = user_files(after, self.secrets(), self.users / user)
+            self.users.mkdir(mode=0o700, exist_ok=True)
+            (self.users / user).mkdir(mode=0o700)
+            _write(self.users / user, files)
+        return list(changed)
+
+    def remove(self, hosts: Collection[str], users: Collection[str]) -> list[Path]:
+        """Delete these hosts and users, and return the files of the others that have changed."""
+        with self.locked():
+            before = self.cluster()
+            servers = tuple(each for each in before.servers if each.name not in hosts)
+            after = msgspec.structs.replace(before, servers=servers)
+            gone = {*(self.hosts / it for it in hosts), *(self.users / it for it in users)}
+            referring = self._referring_files(before, after)
+            changed = {path: text for path, text in referring.items() if path.parent not in gone}
+            self.replace(changed | self.described(after))
+            for folder in filter(Path.exists, gone):
+                shutil.rmtree(folder)
+        return list(changed)
+
+    def _referring_files(self, before: Cluster, after: Cluster) -> dict[Path, str]:
+        """Return the new content of the files that name servers, if it differs."""
+        if before.servers == after.servers:
+            return {}
+        addresses = {each.name: each.address for each in before.servers}
+        files = {}
+        for name in sorted(self.tokens().keys() - SHARED_TOKENS.keys()):
+            path = self.hosts / name / "agent.json"
+            files[path] = with_servers(path.read_text(), addresses.get(name, ""), before, after)
+        urls = [each.https_url for each in after.servers]
+        scripts = [each / "env.sh" for each in (self.admin, *self.user_folders())]
+        for path in filter(Path.exists, scripts):
+            files[path] = path.read_text()
+            for gone in {each.https_url for each in before.servers} - set(urls):
+                files[path] = files[path].replace(shlex.quote(gone), shlex.quote(urls[0]))
+        return {path: text for path, text in files.items() if text != path.read_text()}
+
+    def user_folders(self) -> list[Path]:
+        return sorted(each for each in self.users.glob("*") if certificate_of(each).exists())
+
+    def is_server(self, name: str) -> bool:
+        has_link = (self.hosts / name / SERVER_SETTINGS).exists()
+        return has_link or any(each.name == name for each in self.cluster().servers)
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -205,7 +266,7 @@ class ClusterDirectory:
         """The settings of a client with the management token."""
         admin = self.admin.absolute()
         return Settings(
-            address=f"https://{server.url_address}:{HTTPS_PORT}",
+            address=server.https_url,
             token_file=str(admin / SECRET_FILES.management_token),
             ca_file=str(admin / SECRET_FILES.authority),
             client_cert=str(admin / "cli.pem"),
@@ -235,7 +296,6 @@ class ClusterDirectory:
             folder.mkdir(mode=0o700)
             _write(folder, files)
             (folder / host.settings_file).symlink_to(Path("..", "..", host.settings_file))
-        self.replace(self.described(cluster))
 
 
 def _new_primary(datacenter: str, servers: tuple[Host, ...]) -> tuple[Cluster, Secrets]:

@@ -104,5 +104,5 @@ def _described(behind: Behind) -> str:
     parts = [f"{name} {reason}" for name, reason in sorted(behind.items())[:_NAMED_MAX]]
     if len(behind) > _NAMED_MAX:
         parts.append(f"and {len(behind) - _NAMED_MAX} more")
-    gone = f" (if a host is gone for good, run `{PROGRAM} force-leave NAME` and delete hosts/NAME)"
+    gone = f" (if a host is gone for good, run `{PROGRAM} init -remove` for it, or `force-leave`)"
     return "; ".join(parts) + (gone if ABSENT in behind.values() else "")

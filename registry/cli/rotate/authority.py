@@ -65,6 +65,8 @@ def rotate_ca(call: Invocation) -> None:
         f"{admin / SECRET_FILES.authority}, and a new certificate if they have one. Their open "
         "connections still work, but the next connection fails, for example after a restart."
     )
+    if rotation.directory.user_folders():
+        print(f"Hand over the folders in {rotation.directory.users} again: they have new files.")
 
 
 def _wrong_clocks(directory: ClusterDirectory) -> Behind:
@@ -125,7 +127,8 @@ def trusting_files(
     rotation: Rotation, change: Callable[[dict[str, str]], dict[str, str]]
 ) -> dict[Path, str]:
     """Apply `change` to each file of trusted CAs, keeping CAs that the operator has added."""
-    paths = [each / "ca.pem" for each in rotation.hosts().values()]
+    folders = (*rotation.hosts().values(), *rotation.directory.user_folders())
+    paths = [each / "ca.pem" for each in folders]
     paths.append(rotation.directory.admin / SECRET_FILES.authority)
     return {each: "".join(change(by_fingerprint(each.read_text())).values()) for each in paths}
 

@@ -88,6 +88,8 @@ def rotate_certificates(call: Invocation) -> None:
             directory.rotation_file(_KIND).unlink()
     end = directory.authority().not_valid_after_utc.date()
     print(f"The certificates are valid until {end}. Back up {directory.path} again.")
+    if directory.user_folders():
+        print(f"Hand over the folders in {directory.users} again, if their copies end earlier.")
 
 
 def _extend_authority(rotation: Rotation) -> None:

@@ -17,6 +17,7 @@ from registry.cli.command import PROGRAM, CommandError, Invocation
 from registry.cli.init.cluster import CONFIG_DIR
 from registry.cli.init.command import DEFAULT_DIRECTORY
 from registry.cli.init.directory import SHARED_TOKENS, ClusterDirectory, read_json
+from registry.cli.init.users import certificate_of
 from registry.cli.output import warn
 from registry.cli.processes import exit_text
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, SILENT, WAIT, Agents, Behind
@@ -92,9 +93,14 @@ class Rotation:
         return {n: self.directory.hosts / n for n in names if n in servers or not only_servers}
 
     def certificate_paths(self) -> list[Path]:
-        """Return the certificate files of the command line and of the servers."""
+        """Return the certificate files of the administrator, the users and the servers."""
         servers = self.hosts(only_servers=True).values()
-        return [self.directory.admin / "cli.pem", *(each / "server.pem" for each in servers)]
+        users = map(certificate_of, self.directory.user_folders())
+        return [
+            self.directory.admin / "cli.pem",
+            *users,
+            *(each / "server.pem" for each in servers),
+        ]
 
     def by_fingerprints(
         self, error: Callable[[FingerprintsObject], str | None]

@@ -44,15 +44,7 @@ def _add(site: Site, host: Host) -> None:
 
 
 def _forget(site: Site, server: Host) -> None:
-    shutil.rmtree(site.files(server))
-    _edit(
-        site.admin / "cluster.json",
-        "servers",
-        lambda servers: [each for each in servers if each["name"] != server.name],
-    )
-    addresses = [each.address for each in site.servers]
-    for host in site.hosts:
-        _edit(site.files(host) / "agent.json", "retry_join", lambda _: addresses)
+    site.run(f"init -remove -server={server.name}")
 
 
 def add_client(site: Site) -> None:

@@ -116,6 +116,77 @@ def test_a_known_revocation_outlasts_a_restore(cli: RunCommand, admin: Client) -
     assert cli(*CREATE).err == ""
 
 
+def test_a_replaced_host_loses_its_former_token(cli: RunCommand, admin: Client) -> None:
+    cli("init", "-server=a=10.0.0.1", "-client=swapped")
+    cli(*CREATE)
+    identity = {"NodeName": "swapped", "Datacenter": "dc1"}
+    alike = {"Description": "Agent swapped", "NodeIdentities": [identity]}
+    by_hand = admin.put("/v1/acl/token", json_body=alike).json()["SecretID"]
+    snapshot = admin.get("/v1/snapshot").body
+    former = secret_of("swapped")
+    shutil.copytree(HOSTS.parent, "outdated", symlinks=True)
+    shutil.rmtree(HOSTS / "swapped")
+    cli("init", "-add", "-client=swapped")
+    for _ in range(2):
+        assert cli(*CREATE).status == 0
+        cli(*CREATE, "-dir=outdated")
+        tokens = tokens_by_secret(admin)
+        assert [it in tokens for it in (former, secret_of("swapped"), by_hand)] == [0, 1, 1]
+        admin.put("/v1/snapshot", body=snapshot)
+
+
+def test_a_removed_host_leaves_nothing_behind(cli: RunCommand, admin: Client) -> None:
+    cli("init", "-server=a=10.0.0.1", "-server=b=10.0.0.2", "-client=web", "-client=db")
+    cli("init", "-add", "-user=alice", "-client=deleted")
+    cli(*CREATE)
+    snapshot = admin.get("/v1/snapshot").body
+    former = {secret_of(host) for host in ("a", "db", "deleted")}
+    shutil.rmtree(HOSTS / "deleted")
+    done = cli("init", "-remove", "-server=a", "-client=db", "-client=deleted")
+    assert (done.status, done.err) == (0, "")
+    assert sorted(each.name for each in HOSTS.iterdir()) == ["b", "web"]
+    files = [each for each in HOSTS.parent.rglob("*") if each.is_file()]
+    assert [each for each in files if "10.0.0.1" in each.read_text()] == []
+    assert "https://10.0.0.2:8501" in (HOSTS.parent / "users/alice/env.sh").read_text()
+    assert not former & tokens_by_secret(admin).keys()
+
+    admin.put("/v1/snapshot", body=snapshot)
+    assert cli(*CREATE).err == ""
+    assert not former & tokens_by_secret(admin).keys()
+    assert {secret_of("b"), secret_of("web")} < tokens_by_secret(admin).keys()
+
+
+@pytest.mark.parametrize(
+    ("flag", "message"),
+    [
+        ("-client=wbe", "has no host wbe"),
+        ("-client=a", "write -server=a"),
+        ("-server=a", "No server would remain"),
+        ("-user=bob", "has no user bob"),
+    ],
+)
+def test_a_mistaken_removal_changes_nothing(
+    cli: RunCommand, admin: Client, flag: str, message: str
+) -> None:
+    cli("init", "-server=a=10.0.0.1", "-client=web")
+    cli(*CREATE)
+    done = cli("init", "-remove", "-client=web", flag)
+    assert (done.status, done.out, done.err.count("\n")) == (1, "", 1)
+    assert message in done.err
+    assert secret_of("web") in tokens_by_secret(admin)
+
+
+def test_only_force_removes_a_running_host(cli: RunCommand, admin: Client) -> None:
+    running = admin.get("/v1/agent/self").json()["Config"]["NodeName"]
+    cli("init", "-server=a=10.0.0.1", f"-client={running}")
+    cli(*CREATE)
+    secret = secret_of(running)
+    assert "is still running" in cli("init", "-remove", f"-client={running}", "-wait=0s").err
+    assert secret in tokens_by_secret(admin)
+    assert cli("init", "-remove", f"-client={running}", "-force").status == 0
+    assert secret not in tokens_by_secret(admin)
+
+
 def declare(name: str, key: str, secret: str) -> None:
     Path("secret").write_text(f"{secret}\n")
     token = {"Name": name, "SecretFile": "secret", "Rules": f'key "{key}" {{ policy = "read" }}'}

@@ -1,7 +1,10 @@
 """The files of `registry init`. `tests/cluster/test_init.py` runs a cluster from them."""
 
 import json
+import os
+import shutil
 import stat
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -90,6 +93,51 @@ def test_an_added_server_joins_and_never_founds_a_cluster(cli: RunCommand) -> No
     assert config("web")["encrypt"] == config("a")["encrypt"]
 
 
+def test_the_other_hosts_learn_of_an_added_server(cli: RunCommand) -> None:
+    cli("init", "-server=a=10.0.0.1", "-client=web", "-client=cloud")
+    own = json.dumps(config("cloud") | {"retry_join": ["provider=aws tag_key=a tag_value=b"]})
+    (CLUSTER / "hosts/cloud/agent.json").write_text(own)
+    assert "for h in a web; do scp" in cli("init", "-add", "-server=b=fd00::2").out
+    assert config("a")["retry_join"] == ["[fd00::2]"]
+    assert config("web")["retry_join"] == ["10.0.0.1", "[fd00::2]"]
+    assert config("cloud") == json.loads(own)
+
+
+@pytest.mark.parametrize(
+    ("shell", "line"),
+    [
+        ("bash", "cd /; . '{}/env.sh'"),
+        ("sh", "cd '{}'; . ./env.sh"),
+        ("sh", "cd '{}/..'; . ci/env.sh"),
+    ],
+)
+def test_the_folder_of_a_user_works_elsewhere_and_has_no_secret_of_the_cluster(
+    cli: RunCommand, shell: str, line: str
+) -> None:
+    cli("init", *SERVERS)
+    assert cli("init", "-add", "-user=ci").status == 0
+    assert "users/CI exists" in cli("init", "-add", "-user=CI").err
+    given = "".join(contents("users").values())
+    admin = {path.name: text.strip() for path, text in contents("admin").items()}
+    assert {name for name, text in admin.items() if text in given} == {"consul-agent-ca.pem"}
+    assert config("a")["encrypt"] not in given
+
+    folder = shutil.copytree(CLUSTER / "users/ci", Path("a laptop/ci").resolve())
+    assert cli("init", "-remove", "-user=ci").status == 0
+    assert contents("users") == {}
+    assert "has no user ci" in cli("init", "-remove", "-user=ci").err
+    script = f"{line.format(folder)}; env"
+    only_token = {"PATH": os.environ["PATH"], "REGISTRY_HTTP_TOKEN": "own"}
+    output = subprocess.check_output([shell, "-euc", script], env=only_token, text=True)
+    assert {each for each in output.splitlines() if each.startswith("REGISTRY_")} == {
+        "REGISTRY_HTTP_ADDR=https://10.0.0.1:8501",
+        "REGISTRY_HTTP_TOKEN=own",
+        f"REGISTRY_CACERT={folder}/ca.pem",
+        f"REGISTRY_CLIENT_CERT={folder}/cli-ci.pem",
+        f"REGISTRY_CLIENT_KEY={folder}/cli-ci-key.pem",
+    }
+
+
 def test_a_setting_reaches_all_hosts_of_its_kind_also_added_ones(cli: RunCommand) -> None:
     cli("init", *SERVERS, "-client=web")
     for name, level in {"server.json": "debug", "client.json": "warn"}.items():
@@ -168,6 +216,13 @@ def test_no_file_changes_while_no_server_answers(cli: RunCommand) -> None:
         ("-datacenter=West", "-datacenter can have"),
         ("-revive=web", "needs -create-tokens"),
         ("-add", "-add needs"),
+        ("-remove", "-remove needs"),
+        ("-remove web", "name it with -server, -client or -user"),
+        ("-remove -add -client=web", "a command of its own"),
+        ("-remove -client=web", "cluster.json is missing"),
+        ("-remove -user=..", "a name can have"),
+        ("-user=alice", "-user needs -add"),
+        ("-force", "-force needs -remove"),
         ("-add -client=web", "cluster.json is missing"),
         ("-add -client=web -datacenter=west", "only for a new cluster"),
         ("-create-tokens -client=web", "takes no hosts"),
