@@ -133,6 +133,15 @@ class UnreadableRules(InvalidRules):
         super().__init__(f"Failed to parse ACL rules: {reason}")
 
 
+class InvalidText(Rejected, ValueError):
+    """The text of a file cannot be decoded, or its meaning is unclear."""
+
+    def __init__(self, reason: str, line: int) -> None:
+        self.reason = reason
+        self.line = line
+        super().__init__(f"{reason} (at line {line})")
+
+
 class HclError(Rejected):
     """A text is not valid HCL."""
 

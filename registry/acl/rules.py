@@ -6,9 +6,17 @@ from typing import Any, Final, Literal, NamedTuple
 
 from registry.characters import fold
 from registry.enums import OpenEnum, Resource, is_one_of
-from registry.errors import HclError, InvalidRules, UnreadableRules, closest_name, did_you_mean
+from registry.errors import (
+    HclError,
+    InvalidRules,
+    InvalidText,
+    UnreadableRules,
+    closest_name,
+    did_you_mean,
+)
 from registry.values.sizes import limits
-from registry.values.text.hcl import HclReader, quote_hcl
+from registry.values.text.hazards import validate_names
+from registry.values.text.hcl import HclReader, quote_hcl, validate_clear
 from registry.values.text.quote import quote
 
 #: What a rule grants.
@@ -109,14 +117,19 @@ def rules_error(text: str, policy: str = "") -> str | None:
     return None
 
 
-def unknown_word_error(text: str) -> str | None:
-    """Return a message about the first word that `parse_rules` would ignore, or None.
+def unclear_rules_error(text: str) -> str | None:
+    """Return a message about the first thing that `parse_rules` would ignore or misread, or None.
 
-    A misspelled word in a `deny` rule denies nothing, so new rules must have none. A text that
-    does not parse gives None, because `rules_error` reports it.
+    A misspelled word or name in a `deny` rule denies nothing, so new rules must have none. A text
+    that does not parse gives None, because `rules_error` reports it.
     """
     if rules_error(text):
         return None
+    try:
+        validate_clear(text)
+        validate_names(text, (rule.name for rule in parse_rules(text, "", legacy=False)))
+    except InvalidText as error:
+        return str(error)
     blocks = (*NAMED, *IGNORED_BLOCKS)
     words = [*UNNAMED, *blocks, *(f"{each}_prefix" for each in blocks)]
     for spelling, value in read_document(text).items():

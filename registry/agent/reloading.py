@@ -155,7 +155,7 @@ class Reloader:
 
     def _watched_suffixes(self) -> set[str]:
         """Include likely suffixes without a reader, so that a new file gets its warning at once."""
-        return {*file_formats(self._plugins), *PLUGIN_SUFFIXES, ".conf"}
+        return {*file_formats(self._plugins), *PLUGIN_SUFFIXES, ".conf", ".txt"}
 
     async def _reload_after_edits(self) -> None:
         while True:
@@ -310,7 +310,8 @@ class Reloader:
     def _tell_leader(self) -> None:
         plugins = broken_plugins(self._plugins.load_errors())
         watches = failing_watches(self._watches.failing, self.loaded)
-        self._sync.report_files((*plugins, *blocked_files(self._faults), *watches))
+        files = blocked_files((*self._faults, *self.loaded.files.unclear))
+        self._sync.report_files((*plugins, *files, *watches))
         self._sync.report_failed_watches(watch_places(self._watches.failed, self.loaded))
 
     def validate_files(self) -> None:

@@ -10,7 +10,12 @@ from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
-from registry.agent.files.last_good import lost_settings, stored_versions
+from registry.agent.files.last_good import (
+    lost_settings,
+    stored_versions,
+    take_unclear_that_ran,
+    warning_of_unclear,
+)
 from registry.agent.files.problems import DefinitionValidator, lost_checks
 from registry.agent.files.protections import stored_protections
 from registry.agent.process.startup import load_plugins, start_errors
@@ -80,6 +85,7 @@ def validate_paths(
             if _is_only_a_part(flags, read, rejected):
                 flags = replace(flags, values=_REST)
             examination = examine_flags(flags, plugins)
+            unclear = take_unclear_that_ran(examination.errors, read, last_good)
             _add_start_errors(examination, plugins)
             unprotected = _examine_protections(examination, _omits_files(flags, read, last_good))
             of_plugins = _examine_plugins(examination, plugins)
@@ -102,6 +108,7 @@ def validate_paths(
         settings = []  # that file may change the effect of any setting, so none was examined
     findings = [*map(_failure, errors.found), *settings, *loaded.definition_findings, *imported]
     findings += [*_invalid_filters(loaded), *mistakes, *empty, *of_plugins, *stored, *unprotected]
+    findings += map(warning_of_unclear, unclear)
     findings = [each._replace(place=each.place or _place(sources, each)) for each in findings]
     # An agent starts in spite of these, so that an upgrade does not stop it.
     errors.found += (

@@ -11,9 +11,10 @@ from typing import Any, BinaryIO, NamedTuple, override
 from urllib.parse import quote, urlsplit
 
 from registry.client.outcomes import MAYBE_DONE, is_write
-from registry.errors import ConfigError, Unavailable
+from registry.errors import ConfigError, InvalidText, Unavailable
 from registry.redaction import INVALID_URL, redact_url
-from registry.runtime.network_defaults import keep_alive, trusting_context
+from registry.runtime.network_defaults import keep_alive, load_certificate, trusting_context
+from registry.values.text.file_text import file_text
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8500"
 
@@ -173,15 +174,13 @@ def token_of(settings: Settings) -> str:
     token = settings.token or environment("HTTP_TOKEN")
     if token_file:
         try:
-            with open(token_file, encoding="utf-8") as file:
-                token = file.read().strip() or token
+            with open(token_file, "rb") as file:
+                token = file_text(file.read()).strip() or token
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             raise ConfigError(f"Error loading token file: open {token_file}: {reason}") from error
-        except UnicodeDecodeError as error:
-            raise ConfigError(
-                f"Error loading token file: {token_file} is not UTF-8 text"
-            ) from error
+        except InvalidText as error:
+            raise ConfigError(f"Error loading token file: {token_file}: {error}") from error
     return token
 
 
@@ -226,7 +225,7 @@ def _tls_context(settings: Settings) -> Any:
             context.verify_mode = ssl.CERT_NONE
         if certificate := settings.client_cert or environment("CLIENT_CERT"):
             key = settings.client_key or environment("CLIENT_KEY") or None
-            context.load_cert_chain(certificate, key, password="")
+            load_certificate(context, certificate, key)
     except OSError as error:
         raise ConfigError(f"TLS files cannot be used: {error}") from error
     return context

@@ -13,6 +13,7 @@ from registry.config.check_types import BUILTIN
 from registry.config.definition_reader import WATCH_FIELDS, check_kind, service_kind
 from registry.config.dialects import FILE
 from registry.config.error_collector import ErrorCollector, InvalidKey
+from registry.config.file_rules import ERRORS_MAX
 from registry.config.key_table import KEYS, ROOT, Key
 from registry.errors import closest_name, did_you_mean
 from registry.values.fields.decoding import ListKind, MapKind
@@ -57,7 +58,8 @@ def decode(mapping: Mapping[str, Any], errors: ErrorCollector) -> Decoded:
     given = {name: value for name, value in mapping.items() if name != SCHEMA_KEY}
     if wrapper := _missing_wrapper({name.casefold() for name in given}):
         unknown = [name for name in given if name.casefold() not in ROOT.members]
-        reason = f"{', '.join(unknown)}: not valid at the top level; put the whole definition"
+        shown = ", ".join(unknown[:ERRORS_MAX])
+        reason = f"{shown}: not valid at the top level; put the whole definition"
         errors.add(InvalidKey(unknown[0], f"{reason} inside {wrapper}"))
         given = {name: value for name, value in given.items() if name.casefold() in ROOT.members}
     add(ROOT, given, decoded.values)
@@ -87,6 +89,9 @@ def _keys_below(
         name = written.casefold()
         if name not in key.members:
             unknown = _below(path, written)
+            if len(found.found) >= ERRORS_MAX:
+                found.add(InvalidKey(unknown, f"invalid config key {unknown}, and maybe more"))
+                return
             found.add(InvalidKey(unknown, f"invalid config key {unknown}{_key_hint(key, name)}"))
         elif item is not None:
             yield name, key.members[name], item

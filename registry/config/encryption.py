@@ -13,6 +13,7 @@ from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
 from registry.values.encryption.certificate_names import client_name_error, covers, server_name
+from registry.values.text.file_text import file_text
 
 _Errors = Iterator[tuple[str, str]]
 
@@ -61,7 +62,9 @@ def has_server_name(config: AgentConfig) -> bool:
     from registry.runtime.certificates import dns_names_of  # late: it loads slowly
 
     try:
-        names = dns_names_of(Path(config.tls.internal_rpc.cert_file).read_text(errors="replace"))
+        names = dns_names_of(
+            file_text(Path(config.tls.internal_rpc.cert_file).read_bytes(), errors="replace")
+        )
     except OSError, ValueError, Rejected:
         return False  # `registry.config.tls` reports an unusable file
     return covers(names, server_name(config.datacenter, config.domain))

@@ -1,6 +1,7 @@
 """Finds and reads the configuration files. Later files override earlier ones."""
 
 import enum
+import hashlib
 import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from registry.config.decoding import SCHEMA_KEY, Decoded, decode
 from registry.config.error_collector import ErrorCollector, InvalidKey
+from registry.config.file_rules import ERRORS_MAX, parse, read_text, validate_meaning
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
@@ -51,6 +53,13 @@ class ConfigSource(msgspec.Struct, frozen=True):
     is_last_good: bool = False
     #: Whether `decoded` lacks definitions of `text` that have become invalid.
     is_partial: bool = False
+    #: Stands for the text of a stored version with settings. "" if it was stored without one.
+    stored_digest: str = ""
+
+    @property
+    def digest(self) -> str:
+        """Identifies the text; "" if that is unknown."""
+        return digest_of(self.text) if self.text else self.stored_digest
 
     def locate(self, path: str) -> str:
         """Return `file:line` of the key at `path`, or only the file if the line is unknown."""
@@ -88,12 +97,18 @@ class AppliedFiles(msgspec.Struct, frozen=True):
     #: For each emptied file of definitions, the monotonic time from which it counts as deleted.
     half_written: dict[str, float] = {}
     faults: tuple[FileFault, ...] = ()
+    #: The files that are in effect only because the agent has run with them before.
+    unclear: tuple[FileFault, ...] = ()
     #: Always critical checks in place of the checks that do not run.
     placeholder_checks: tuple[CheckDefinition, ...] = ()
 
     @property
     def errors(self) -> list[ConfigError]:
         return [error for fault in self.faults for error in fault.errors]
+
+
+def digest_of(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def placeholder(name: str, content: Content, text: str = "") -> ConfigSource:
@@ -126,7 +141,8 @@ def read_source(
     """Validate `mapping` against the table of keys. Errors, with file and line, go to
     `errors`."""
     found = ErrorCollector()
-    content = Content.SETTINGS if any(map(_may_be_setting, mapping)) else Content.DEFINITIONS
+    may_have_settings = len(mapping) > ERRORS_MAX or any(map(_may_be_setting, mapping))
+    content = Content.SETTINGS if may_have_settings else Content.DEFINITIONS
     source = ConfigSource(name, text, decode(mapping, found), content)
     errors.found += map(source.located, found.found)
     return source
@@ -161,8 +177,10 @@ def _read_file(path: Path, load: Load, errors: ErrorCollector) -> ConfigSource:
     with errors.collect(Unreadable.from_error):
         text = _read_text(path)
         source = placeholder(str(path), Content.UNREADABLE if text.strip() else Content.EMPTY, text)
-        mapping = load(path, text) if text else {}
+        mapping = parse(path, text, load) if text else {}
         if source.content is not Content.EMPTY:
+            with errors.collect():
+                validate_meaning(path, text, load, mapping)
             source = replace(read_source(str(path), text, mapping, errors), is_file=True)
     return source
 
@@ -212,15 +230,12 @@ def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Pat
 
 def _read_text(path: Path) -> str:
     try:
-        return path.read_bytes().decode()
+        return read_text(path)
     except OSError as error:
         reason = _reason(error)
         if isinstance(error, FileNotFoundError) and path.is_symlink():
             reason = f"broken symbolic link to {path.readlink()}; put the file itself here"
         raise ConfigError(reason, file=str(path)) from None
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].count(b"\n") + 1
-        raise ConfigError("the file is not UTF-8 text", file=f"{path}:{line}") from None
 
 
 def _reason(error: OSError) -> str:

@@ -15,10 +15,11 @@ from typing import Any, NoReturn
 
 from registry.errors import ConfigError, HclError
 from registry.values.text.hcl import HclReader, parse_integer, without_surrogates
-from registry.values.text.json_syntax import BOM_REMEDY, explained
+from registry.values.text.json_syntax import explained
 
 Load = Callable[[Path, str], Mapping[str, Any]]
 
+_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]|[\ud800-\udfff]")
 _ONE_OBJECT = 'a file holds one object; list several services as {"services": [{...}, {...}]}'
 _STRING_OR_COMMENT = re.compile(r'"(?:[^"\\]|\\.)*"?|#.*|//.*')
 #: The start of `{{ port }}`, `{% if %}`, `<%= port %>`, `${PORT}` or `$PORT`.
@@ -32,7 +33,7 @@ def load_json(path: Path, text: str) -> Mapping[str, Any]:
     """
     try:
         value = json.loads(text, parse_constant=_no_constant, parse_int=parse_integer)
-        value = without_surrogates(value)
+        value = without_surrogates(value) if _SURROGATE.search(text) else value
     except json.JSONDecodeError as raised:
         error = explained(raised)
         where = f"{path}:{error.lineno}:{error.colno}"
@@ -64,6 +65,7 @@ def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
 
     Raises `ConfigError` that names file, line and column.
     """
+    text = text.replace("\r\n", "\n")  # also in a here-document, as Consul does
     if text.lstrip().startswith("{"):
         try:
             return load_json(path, text)
@@ -75,8 +77,7 @@ def load_hcl(path: Path, text: str) -> Mapping[str, Any]:
         return HclReader(text).read()
     except HclError as error:
         where = f"{path}:{error.line}:{error.column}"
-        reason = BOM_REMEDY if text.startswith("\N{BYTE ORDER MARK}") else error.reason
-        reason = _template_reason(text, error.line) or reason
+        reason = _template_reason(text, error.line) or error.reason
         raise ConfigError(f"invalid HCL: {reason}", file=where) from None
 
 

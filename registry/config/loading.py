@@ -33,6 +33,7 @@ from registry.config.definition_rules import (
 from registry.config.discovery import discovery_warnings
 from registry.config.encryption import override_warning
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost, ScriptsOff
+from registry.config.file_rules import ERRORS_MAX, parse_new
 from registry.config.files import (
     AppliedFiles,
     ConfigSource,
@@ -264,7 +265,7 @@ def read_service_bodies(
     """
     load = file_formats(plugins).get(format_suffix(path), load_json)
     errors = ErrorCollector()
-    source = read_source(str(path), text, load(path, text), errors)
+    source = read_source(str(path), text, parse_new(path, text, load), errors)
     errors.raise_any()
     types = plugins.check_types() if plugins else []
     try:
@@ -279,7 +280,7 @@ def read_service_bodies(
 def file_formats(plugins: Plugins | None) -> dict[str, Load]:
     """Return file readers by suffix, built-in ones and those of plugins."""
     of_plugins = plugins.definition_sources() if plugins else []
-    return FORMATS | {entry.suffix.lower(): entry.load for entry in of_plugins}
+    return FORMATS | {entry.suffix: entry.load for entry in of_plugins}
 
 
 def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -> PluginSelection:
@@ -308,7 +309,7 @@ def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
     plugins.preview_settings(plugin_selection(flags).settings)
     formats = file_formats(plugins)
     dependent = {
-        source.suffix.lower()
+        source.suffix
         for record in plugins.readers_of_settings(FORMATS_HOOK)
         for source in plugins.contributions_of(FORMATS_HOOK, record)
     }
@@ -335,7 +336,7 @@ def _given_sources(
     yield from read_paths(flags.paths, flags.config_format, formats, errors)
     for fragment in flags.fragments:
         with errors.collect(Unreadable.from_error):
-            yield read_source(_HCL, fragment, load_hcl(Path(_HCL), fragment), errors)
+            yield read_source(_HCL, fragment, parse_new(Path(_HCL), fragment, load_hcl), errors)
     yield read_source(COMMAND_LINE, "", flags.values, errors)
 
 
@@ -456,8 +457,11 @@ class _Definitions:
 
     def _add(self, source: ConfigSource, errors: ErrorCollector) -> None:
         add = {"services": self._service, "checks": self._check, "watches": self._watch}
+        before = len(errors.found)
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:
+                if len(errors.found) - before >= ERRORS_MAX:
+                    return
                 with errors.collect(source.located):
                     try:
                         add[kind](source, where, mapping)

@@ -15,7 +15,7 @@ from registry.config.data_dir import own_directory
 from registry.config.error_collector import InvalidKey
 from registry.config.values import AgentConfig, ListenerTls, Tls
 from registry.rpc.security import BOUND_KEY_PROTOCOL
-from registry.runtime.network_defaults import new_context
+from registry.runtime.network_defaults import KeyHasPassphrase, load_certificate, new_context
 
 Listener = Literal["https", "internal_rpc"]
 LISTENERS: tuple[Listener, ...] = ("internal_rpc", "https")
@@ -150,8 +150,9 @@ def _load_configured_authorities(context: ssl.SSLContext, path: str, settings: L
 
 def _load_certificate(context: ssl.SSLContext, path: str, certificate: str, key: str) -> None:
     try:
-        # Pass an empty password, or OpenSSL would prompt for a password on the terminal.
-        context.load_cert_chain(certificate, key, password="")
+        load_certificate(context, certificate, key)
+    except KeyHasPassphrase as error:
+        raise _key_error(f"{path}.key_file", str(error)) from error
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
             reason = f"{key} is not the key of the certificate {certificate}"

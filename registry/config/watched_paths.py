@@ -95,7 +95,7 @@ def _files(path: str, suffixes: Collection[str] | None = None) -> list[str]:
     endings = "" if suffixes is None else tuple(suffixes)
     try:
         with os.scandir(path) as entries:
-            return [entry.path for entry in entries if entry.name.endswith(endings)]
+            return [entry.path for entry in entries if entry.name.lower().endswith(endings)]
     except OSError:
         return [path]
 

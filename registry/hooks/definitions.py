@@ -20,6 +20,7 @@ class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
     """A format of configuration and definition files: a file-name suffix and its parser.
 
     `suffix` is the last dot of a file's name and what follows it: ".tmpl", not ".json.tmpl".
+    It counts in any case.
 
     `load` receives the file's path and text and returns one mapping, with the same keys as the
     JSON format. For an invalid file, it raises
@@ -32,6 +33,10 @@ class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
 
     suffix: Annotated[str, msgspec.Meta(pattern=r"^\.[^./]+$")]
     load: Callable[[Path, str], Mapping[str, Any]]
+
+    def __post_init__(self) -> None:
+        if isinstance(self.suffix, str):  # another type is reported with the hook's result
+            msgspec.structs.force_setattr(self, "suffix", self.suffix.lower())
 
 
 @hookspec

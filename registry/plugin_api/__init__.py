@@ -86,12 +86,13 @@ from registry.values.leases import Lease, has_lapsed, is_leased, lease_check
 from registry.values.session import ServiceCheck, Session
 from registry.values.steering import Drain, Target, as_registered
 from registry.values.text.durations import parse_duration
+from registry.values.text.file_text import file_text
 
 # Few plugins use these names, so they must not slow down every start.
 if TYPE_CHECKING:
     from registry.runtime.disk_tree import read_directory, repository_name
     from registry.runtime.file_tree import EntryKind, FileTree, TreeEntry, TreePath
-    from registry.runtime.network_defaults import set_peer_rules
+    from registry.runtime.network_defaults import load_certificate, set_peer_rules
     from registry.runtime.tasks import task_group
     from registry.values.health.traffic import locality_of
     from registry.values.sizes.bounded_dict import BoundedDict
@@ -101,7 +102,7 @@ else:
         {
             "registry.runtime.disk_tree": ["read_directory", "repository_name"],
             "registry.runtime.file_tree": ["FileTree", "TreeEntry", "EntryKind", "TreePath"],
-            "registry.runtime.network_defaults": ["set_peer_rules"],
+            "registry.runtime.network_defaults": ["load_certificate", "set_peer_rules"],
             "registry.runtime.tasks": ["task_group"],
             "registry.values.health.traffic": ["locality_of"],
             "registry.values.sizes.bounded_dict": ["BoundedDict"],
@@ -180,10 +181,12 @@ __all__ = [
     "TreePath",
     "Weights",
     "as_registered",
+    "file_text",
     "format_address",
     "has_lapsed",
     "is_leased",
     "lease_check",
+    "load_certificate",
     "locality_of",
     "metadata_error",
     "parse_duration",

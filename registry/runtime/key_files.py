@@ -5,6 +5,7 @@ from pathlib import Path
 
 from registry.errors import SecretUnavailable
 from registry.values.encryption.fingerprints import fingerprint
+from registry.values.text.file_text import file_text
 
 _KEY_BYTES = 32
 _REMEDY = "copy that of another server, or for a new cluster run: registry keygen"
@@ -17,7 +18,7 @@ def read_keys(path: str) -> dict[bytes, bytes]:
             raise key_file_error(path, f"is not a file; {_REMEDY}")
         if Path(path).stat().st_mode & 0o006:
             raise key_file_error(path, "is open to all users; use: chmod 600")
-        lines = Path(path).read_bytes().splitlines()
+        lines = file_text(Path(path).read_bytes(), errors="replace").encode().splitlines()
     except OSError as error:
         raise key_file_error(path, f"cannot be read: {error.strerror}") from error
     keys = {}

@@ -109,10 +109,31 @@ def trusting_context(
     """
     context = new_context()
     if ca_file or ca_path or ca_pem:
+        # Python refuses any text that is not ASCII, also in the remarks around a certificate.
+        ca_pem = ca_pem and (ca_pem.encode("ascii", "ignore").decode() or "?")
         context.load_verify_locations(ca_file or None, ca_path or None, ca_pem or None)
     else:
         _load_default_authorities(context)
     return context
+
+
+class KeyHasPassphrase(OSError):
+    """A private key cannot be used, because it is encrypted."""
+
+
+def load_certificate(context: ssl.SSLContext, certificate: str, key: str | None) -> None:
+    """Make a context show a certificate. `key` defaults to the same file.
+
+    Blocks. Raises `OSError`, and never asks for a passphrase on the terminal.
+    """
+
+    def refuse() -> str:
+        remedy = "remove it with `openssl pkey -in FILE -out NEW_FILE`"
+        error = KeyHasPassphrase(f"the key in {key or certificate} has a passphrase; {remedy}")
+        error.strerror = str(error)
+        raise error
+
+    context.load_cert_chain(certificate, key or None, password=refuse)
 
 
 def _load_default_authorities(context: ssl.SSLContext) -> None:

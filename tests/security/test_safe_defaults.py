@@ -86,6 +86,17 @@ def test_a_misspelled_rule_is_refused(root, path, rules, meant):
     assert f"did you mean {meant}?" in refused.text
 
 
+@pytest.mark.parametrize(("name", "cause"), [(r"a\.b", "backslash"), ("secret/\u200b", "U+200B")])
+def test_a_rule_with_an_unclear_name_is_refused(root, name, cause):
+    body = {"Name": "unclear", "Rules": f'key_prefix "{name}" {{ policy = "deny" }}'}
+    assert cause in root.put("/v1/acl/policy", json_body=body, accept=(400,)).text
+
+
+def test_rules_may_begin_with_a_byte_order_mark(root):
+    body = {"Name": "marked", "Rules": '\ufeffoperator = "read"'}
+    assert root.put("/v1/acl/policy", json_body=body).json()["Rules"] == 'operator = "read"'
+
+
 def test_all_known_words_are_accepted(root):
     rules = """
         KEY_PREFIX "" { Policy = "read" secrets = "deny" }

@@ -1,6 +1,7 @@
 """How to reach the agent, from the same environment variables as the command line."""
 
 import base64
+import json
 import os
 import socket
 import ssl
@@ -81,10 +82,20 @@ class Credentials:
 
     def _read_file(self) -> str:
         try:
-            return Path(self._file).read_text("utf-8", "replace").strip() if self._file else ""
+            return _file_text(self._file).strip() if self._file else ""
         except OSError as error:
             text = f"cannot read the token file {self._file}: {error.strerror}"
             raise ValueError(text) from error
+
+
+def _file_text(path: str) -> str:
+    """Return a file's text: UTF-8, or what its byte order mark says. Raises `OSError`."""
+    data = Path(path).read_bytes()
+    return data.decode(json.detect_encoding(data), "replace")
+
+
+def _refuse_passphrase() -> str:
+    raise OSError("the key has a passphrase; remove it with `openssl pkey`")
 
 
 def _valid(token: str) -> str:
@@ -110,7 +121,9 @@ def tls_context(url: str) -> ssl.SSLContext:
             with suppress(ssl.SSLError):  # not a certificate
                 context.load_verify_locations(path)
         if certificate := variable("CLIENT_CERT"):
-            context.load_cert_chain(certificate, variable("CLIENT_KEY") or None, password="")
+            context.load_cert_chain(
+                certificate, variable("CLIENT_KEY") or None, password=_refuse_passphrase
+            )
     except OSError as error:
         names = "REGISTRY_CACERT, REGISTRY_CAPATH, REGISTRY_CLIENT_CERT and REGISTRY_CLIENT_KEY"
         raise ValueError(f"cannot use the TLS files: {error}; check {names}") from error

@@ -1,6 +1,7 @@
 """Reads the configuration from the file in `REGISTRY_VALUES_FILE`, where there is no agent."""
 
 import asyncio
+import json
 import math
 from pathlib import Path
 from typing import Any
@@ -28,7 +29,8 @@ async def config_from_file[T](connection: Connection, into: type[T]) -> Config[T
 def _read[T](path: str, into: type[T]) -> T:
     subject = f"{VALUES_FILE}={path}"
     try:
-        body = Path(path).read_bytes()
+        data = Path(path).read_bytes()
+        body = data.decode(json.detect_encoding(data)).encode()
         msgspec.json.decode(body, type=dict[str, Any])
         return convert(body, into)
     except OSError as error:

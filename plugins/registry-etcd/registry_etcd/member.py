@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import grpc  # type: ignore[import-untyped]
 
 from registry.errors import RegistryError
-from registry.plugin_api import set_peer_rules
+from registry.plugin_api import load_certificate, set_peer_rules
 
 from . import wire
 from .settings import Settings
@@ -86,7 +86,7 @@ def _read_metric(endpoint: str, settings: Settings, name: bytes) -> int:
         if settings.uses_tls:
             context = set_peer_rules(ssl.create_default_context(cafile=settings.ca_file or None))
             if settings.cert_file:
-                context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+                load_certificate(context, settings.cert_file, settings.key_file)
             connection = HTTPSConnection(address, timeout=1, context=context)
         with closing(connection):
             connection.request("GET", "/metrics")
@@ -109,7 +109,7 @@ def read_credentials(settings: Settings) -> grpc.ChannelCredentials:
             context.load_verify_locations(settings.ca_file)
         if settings.cert_file:
             names = f"cert_file {settings.cert_file} with key_file {settings.key_file}"
-            context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+            load_certificate(context, settings.cert_file, settings.key_file)
         paths = settings.ca_file, settings.key_file, settings.cert_file
         contents = [Path(path).read_bytes() if path else None for path in paths]
     except OSError as error:

@@ -3,7 +3,7 @@
 import os
 import ssl
 
-from registry.plugin_api import set_peer_rules
+from registry.plugin_api import load_certificate, set_peer_rules
 
 from .problems import reason
 from .settings import VERIFYING_MODES, Settings
@@ -45,8 +45,7 @@ def _verifying_context(settings: Settings) -> ssl.SSLContext:
         context = set_peer_rules(ssl.create_default_context(cafile=settings.ca_file or None))
         if settings.cert_file:
             files = f"cert_file {settings.cert_file} with key_file {settings.key_file}"
-            # Pass an empty password, or OpenSSL would prompt on the terminal for an encrypted key.
-            context.load_cert_chain(settings.cert_file, settings.key_file, password="")
+            load_certificate(context, settings.cert_file, settings.key_file)
     except OSError as error:
         raise ValueError(f"cannot load {files}: {reason(error)}") from None
     context.check_hostname = settings.sslmode == "verify-full"

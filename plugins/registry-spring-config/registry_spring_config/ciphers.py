@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
+from registry.plugin_api import file_text
+
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
@@ -104,6 +106,8 @@ def _read(path: str) -> bytes:
         data = Path(path).read_bytes()
     except OSError as error:
         raise ValueError(f"cannot read {path}: {error.strerror}") from None
+    if not data.startswith((*_JAVA_KEY_STORES, *_PKCS12)):
+        data = file_text(data, errors="replace").encode()
     if not data.strip():
         raise ValueError(f"{path} is empty")
     return data

@@ -17,7 +17,7 @@ import requests
 from requests.adapters import HTTPAdapter
 from urllib3.util import create_urllib3_context
 
-from registry.plugin_api import set_peer_rules
+from registry.plugin_api import file_text, set_peer_rules
 
 from .settings import FollowedPath, Settings
 
@@ -145,7 +145,7 @@ def _token(settings: Settings) -> str:
     token = settings.vault_token
     if settings.vault_token_file:
         try:
-            token = Path(settings.vault_token_file).read_text(errors="replace")
+            token = file_text(Path(settings.vault_token_file).read_bytes(), errors="replace")
         except OSError as error:
             raise VaultUnavailable(
                 f"Vault's token cannot be read from {settings.vault_token_file}: {error.strerror}.",

@@ -4,21 +4,63 @@ Errors are one line with file and line number.
 """
 
 import re
-import tomllib
 from collections.abc import Mapping
 from datetime import date, datetime, time
 from pathlib import Path
 from typing import Any, override
 
+import tomli
 import yaml
 
 from registry.errors import ConfigError
 
-_TOML_PLACE = re.compile(r" \(at line (\d+), column \d+\)$")
+#: These parsers are slower than that of JSON, so they get less than the agent's own limit.
+_LENGTH_MAX = 2 << 20
+#: The agent has the same limits, but aliases must be stopped before they are expanded.
+_VALUES_MAX = 500_000
+_DEPTH_MAX = 64
+
+_BOOLEAN = "tag:yaml.org,2002:bool"
+#: The keys that have only text, so that `True` stays as it is written there, and in lists.
+_OF_TEXT = ("meta", "node_meta", "header", "response_headers", "name", "id", "notes", "body")
 
 
 class _Loader(yaml.SafeLoader):
     """Loads plain data: `no`, `on` and dates stay text, and duplicate keys are errors."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self._count = 0  # of the values so far, with each alias as a copy
+        self._counts: dict[yaml.Node, int] = {}  # of the nodes with an anchor
+        self._path: list[Any] = []
+
+    @override
+    def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node:
+        event = self.peek_event()  # type: ignore[no-untyped-call]
+        before = self._count
+        self._path.append(index)
+        if len(self._path) > _DEPTH_MAX:
+            raise _error(f"the file is nested deeper than {_DEPTH_MAX}", event.start_mark)
+        node = super().compose_node(parent, index)
+        if isinstance(event, yaml.AliasEvent):
+            if node not in self._counts:
+                raise _error("an alias is inside its own anchor", event.start_mark)
+            self._count += self._counts[node]
+        else:
+            self._count += index is not None  # a key has no index
+            if event.anchor:
+                self._counts[node] = self._count - before
+        if self._count > _VALUES_MAX:
+            problem = f"the file has over {_VALUES_MAX} values, with each alias as a copy"
+            raise _error(problem, event.start_mark)
+        if node.tag == _BOOLEAN and not node.value.islower() and self._is_in_text():
+            node.tag = self.DEFAULT_SCALAR_TAG
+        self._path.pop()
+        return node
+
+    def _is_in_text(self) -> bool:
+        keys = (str(getattr(each, "value", "")).lower() for each in self._path[-2:])
+        return isinstance(self._path[-1], int) or any(each in _OF_TEXT for each in keys)
 
     @override
     def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:
@@ -28,22 +70,27 @@ class _Loader(yaml.SafeLoader):
         for key, _ in node.value:
             if isinstance(key, yaml.ScalarNode):
                 if key.value in seen:
-                    problem = f"duplicate key {key.value!r}"
-                    raise yaml.MarkedYAMLError(problem=problem, problem_mark=key.start_mark)
+                    raise _error(f"duplicate key {key.value!r}", key.start_mark)
                 seen.add(key.value)
         return node
 
 
-# Only the booleans of JSON: a tag `on` or a country `no` must stay text.
+def _error(problem: str, mark: Any) -> yaml.YAMLError:
+    return yaml.MarkedYAMLError(problem=problem, problem_mark=mark)
+
+
+# Only the booleans of YAML 1.2: a tag `on` or a country `no` must stay text.
 _Loader.yaml_implicit_resolvers = {
     first: [
         (tag, pattern)
         for tag, pattern in resolvers
-        if tag not in ("tag:yaml.org,2002:bool", "tag:yaml.org,2002:timestamp")
+        if tag not in (_BOOLEAN, "tag:yaml.org,2002:timestamp")
     ]
     for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
 }
-_Loader.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile("^(?:true|false)$"), list("tf"))
+_Loader.add_implicit_resolver(
+    _BOOLEAN, re.compile("^(?:[Tt]rue|TRUE|[Ff]alse|FALSE)$"), list("tTfF")
+)
 
 
 def _construct_mapping(loader: _Loader, node: yaml.MappingNode) -> dict[str, Any]:
@@ -62,6 +109,7 @@ def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
 
     Raises `ConfigError` with file and line.
     """
+    _validate_length(path, text)
     try:
         # A SafeLoader never runs code from the file.
         value: object = yaml.load(text, _Loader)
@@ -69,6 +117,8 @@ def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
         mark = getattr(error, "problem_mark", None)
         where = f"{path}:{mark.line + 1}" if mark else str(path)
         reason = getattr(error, "problem", None) or str(error)
+        if mark and text.startswith("\t", mark.index):
+            reason = "the line has a tab; use spaces"
         raise ConfigError(" ".join(reason.split()), file=where) from error
     if value is None:
         return {}
@@ -78,15 +128,21 @@ def load_yaml(path: Path, text: str) -> Mapping[str, Any]:
 
 
 def load_toml(path: Path, text: str) -> Mapping[str, Any]:
-    """Parse TOML; dates and times become text. Raises `ConfigError` with file and line."""
+    """Parse TOML 1.1; dates and times become text. Raises `ConfigError` with file and line."""
+    _validate_length(path, text)
     try:
-        value = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        place = _TOML_PLACE.search(str(error))
-        where = f"{path}:{place[1]}" if place else str(path)
-        raise ConfigError(_TOML_PLACE.sub("", str(error)), file=where) from error
-    plain: Mapping[str, Any] = _plain(value)
+        plain: Mapping[str, Any] = _plain(tomli.loads(text))
+    except tomli.TOMLDecodeError as error:
+        raise ConfigError(error.msg, file=f"{path}:{error.lineno}") from error
+    except RecursionError:
+        raise ConfigError(f"the file is nested deeper than {_DEPTH_MAX}", file=str(path)) from None
     return plain
+
+
+def _validate_length(path: Path, text: str) -> None:
+    if len(text) > _LENGTH_MAX:
+        reason = f"the file has over {_LENGTH_MAX >> 20} MiB; divide it, or write it as JSON"
+        raise ConfigError(reason, file=str(path))
 
 
 def _plain(value: Any) -> Any:

@@ -120,3 +120,35 @@ def test_the_agent_reads_yaml_toml_and_json_files(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"d\.yaml"):
         load_config(["-dev", f"-config-dir={tmp_path}"], plugins)
     plugins.close()
+
+
+def test_true_in_capitals_is_a_boolean_except_where_only_text_can_be() -> None:
+    text = "service: {enable_tag_override: True, tags: [True], meta: {a: FALSE}}"
+    expected = {"enable_tag_override": True, "tags": ["True"], "meta": {"a": "FALSE"}}
+    assert load_yaml(Path("a.yaml"), text) == {"service": expected}
+
+
+def test_toml_1_1() -> None:
+    assert load_toml(Path("a.toml"), "a = {\n  b = 1,\n}") == {"a": {"b": 1}}
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("a:\n\tb: 1", "a.yaml:2: the line has a tab"),
+        *(
+            pytest.param(
+                "a0: &a0 {x: 1}\n"
+                + "".join(f"a{n + 1}: &a{n + 1} {form % (f'*a{n},' * 9)}\n" for n in range(7)),
+                "over 500000 values",
+                id=form,
+            )
+            for form in ("[%s]", "{<<: [%s]}")
+        ),
+        pytest.param("a: " + "[" * 100, "deeper than 64", id="deep"),
+        pytest.param("#" * (3 << 20), "over 2 MiB", id="large"),
+    ],
+)
+def test_a_refusal_names_its_cause(text: str, cause: str) -> None:
+    with pytest.raises(ConfigError, match=cause):
+        load_yaml(Path("a.yaml"), text)

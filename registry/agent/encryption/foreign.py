@@ -42,7 +42,9 @@ class ForeignTls:
             try:
                 context = accepting_context(self._config, "internal_rpc", verifies=True)
                 if authorities:
-                    context.load_verify_locations(cadata=authorities)
+                    context.load_verify_locations(
+                        cadata=authorities.encode("ascii", "ignore").decode()
+                    )
             except (ConfigError, ssl.SSLError, TypeError, ValueError) as error:
                 logger.error("callers of plugins cannot be verified: error=%s", error)
                 return None

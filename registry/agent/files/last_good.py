@@ -11,10 +11,19 @@ from msgspec.structs import replace
 
 from registry.config.data_dir import has_consul_run, own_directory
 from registry.config.error_collector import ErrorCollector
-from registry.config.files import ConfigSource, Content, Unreadable, placeholder, read_source
+from registry.config.file_rules import Unclear
+from registry.config.files import (
+    ConfigSource,
+    Content,
+    Unreadable,
+    digest_of,
+    placeholder,
+    read_source,
+)
 from registry.config.flags import AgentFlags
 from registry.config.formats import Load
-from registry.errors import ConfigError
+from registry.config.validation_report import Finding, file_and_line, of_warning
+from registry.errors import ConfigError, escape_bytes
 from registry.runtime import start_state
 from registry.runtime.checksummed_files import checksum
 from registry.runtime.private_files import replace_private_file, sync_directory
@@ -36,6 +45,8 @@ _SKIPPED = (
 #: The text of each file by its absolute path. A file with settings has None, because an agent never
 #: starts with an old version of its settings.
 _Texts = dict[bytes, str | None]
+#: Before the path of a file with settings, this is the key of its digest. Older agents ignore it.
+_DIGEST = b"sha256:"
 
 
 def store_versions(data_dir: Path, versions: Mapping[str, ConfigSource]) -> None:
@@ -44,6 +55,8 @@ def store_versions(data_dir: Path, versions: Mapping[str, ConfigSource]) -> None
         _key(name): each.text if each.content is Content.DEFINITIONS else None
         for name, each in versions.items()
     }
+    of_settings = (each for each in versions.values() if each.content is not Content.DEFINITIONS)
+    texts |= {_DIGEST + _key(each.name): each.digest for each in of_settings}
     if texts == _read_texts(data_dir):
         return
     content = msgspec.msgpack.encode(texts)
@@ -78,7 +91,10 @@ def stored_versions(
     for source in (each for each in sources if _key(each.name) in texts):
         own_suffix = format_suffix(Path(source.name))
         suffix = f".{flags.config_format}" if flags.config_format else own_suffix
-        versions[source.name] = _version(source, texts[_key(source.name)], formats.get(suffix))
+        text = texts[_key(source.name)]
+        version = _version(source, text, formats.get(suffix))
+        digest = texts.get(_DIGEST + _key(source.name)) if text is None else digest_of(text)
+        versions[source.name] = replace(version, stored_digest=digest or "")
     read = set(map(_key, versions))
     others = (os.fsdecode(key) for key, text in texts.items() if text is None and key not in read)
     return versions | {name: placeholder(name, Content.SETTINGS) for name in others}
@@ -101,6 +117,30 @@ def lost_settings(
         elif name not in contents and is_given and os.path.lexists(name):
             errors[name] = Unreadable(_SKIPPED, file=name)
     return errors
+
+
+def take_unclear_that_ran(
+    errors: ErrorCollector, sources: Sequence[ConfigSource], last_good: Mapping[str, ConfigSource]
+) -> list[ConfigError]:
+    """Remove and return the `Unclear` errors of the files that the agent has run with as they are.
+
+    A file that was stored without a digest counts as unchanged, so that an upgrade stops no agent.
+    """
+    if not any(isinstance(each, Unclear) for each in errors.found):
+        return []
+    known = (each for each in sources if each.name in last_good)
+    ran = {escape_bytes(it.name) for it in known if last_good[it.name].digest in ("", it.digest)}
+    found, errors.found = errors.found, []
+    taken: list[ConfigError] = []
+    for each in found:
+        has_run = isinstance(each, Unclear) and file_and_line(each.file or "")[0] in ran
+        (taken if has_run else errors.found).append(each)
+    return taken
+
+
+def warning_of_unclear(error: ConfigError) -> Finding:
+    text = f"{error.reason}. The file loads as before, but the next edit must correct this"
+    return of_warning(text, "file", error.file or "")
 
 
 def _version(current: ConfigSource, text: str | None, load: Load | None) -> ConfigSource:

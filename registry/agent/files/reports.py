@@ -13,6 +13,7 @@ from registry.calls.syncs import (
     WATCH_KIND,
 )
 from registry.config.error_collector import ScriptsOff
+from registry.config.file_rules import Unclear
 from registry.config.files import FileFault
 from registry.config.loading import LoadedConfig
 from registry.errors import escape_bytes
@@ -57,6 +58,8 @@ def _summary(fault: FileFault) -> str:
             "has a script check, but script checks are off until the agent is restarted with "
             "enable_local_script_checks = true"
         )
+    if isinstance(error, Unclear):
+        return "has text whose meaning is unclear"
     if not error.field:
         return "cannot be loaded"
     key = escape_bytes(error.field)

@@ -10,7 +10,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from registry.agent.files.last_good import lost_settings, stored_versions
+from registry.agent.files.last_good import (
+    lost_settings,
+    stored_versions,
+    take_unclear_that_ran,
+    warning_of_unclear,
+)
 from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
 from registry.agent.files.protections import stored_protections
 from registry.agent.files.rewrites import returns_soon
@@ -81,6 +86,7 @@ class FileSelection:
         skipped = sorted(lost.keys() - {each.name for each in self._sources})
         self._sources += (placeholder(name, Content.UNREADABLE) for name in skipped)
         self._by_name = {escape_bytes(each.name): each for each in self._sources}
+        self._unclear = take_unclear_that_ran(errors, sources, self._last_good)
         self._errors = errors.found
         self._half_written: dict[str, float] = {}
         if not self.is_strict:
@@ -138,13 +144,14 @@ class FileSelection:
             versions={each.name: each for each in reading.sources if _has_content(each)},
             half_written=self._half_written,
             faults=(*self._faults(errors, names), *(_conflict(each, names) for each in lost)),
+            unclear=tuple(self._unclear_faults(names)),
             placeholder_checks=tuple(
                 each.placeholder for each in (*reading.unusable_checks, *lost) if each.placeholder
             ),
         )
         text = f"the file is empty, so its last version stays for up to {HALF_WRITTEN_S:g} s"
         waiting = (of_warning(text, "file", escape_bytes(name)) for name in self._half_written)
-        findings = (*loaded.definition_findings, *waiting)
+        findings = (*loaded.definition_findings, *waiting, *map(warning_of_unclear, self._unclear))
         return replace(loaded, files=files, definition_findings=findings)
 
     def _read_without_faulty_files(
@@ -236,6 +243,11 @@ class FileSelection:
             until_s = known.get(name) or time.monotonic() + HALF_WRITTEN_S - _age_s(name)
             if self._last_good[name].content is Content.DEFINITIONS and until_s > time.monotonic():
                 self._half_written[name] = until_s
+
+    def _unclear_faults(self, names: dict[str, str]) -> Iterator[FileFault]:
+        for error in self._unclear:
+            services = dict.fromkeys(_service_names(self._by_name[_file_of(error)], names))
+            yield FileFault((error,), "it loads only until it is edited", tuple(services))
 
     def _faults(self, errors: Iterable[ConfigError], names: dict[str, str]) -> Iterator[FileFault]:
         """Yield one fault for each file. `names` has the names of the services by id."""

@@ -19,7 +19,7 @@ from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise
 from registry.config.tls import authority_files, issued_file, load_authorities
 from registry.config.values import AgentConfig
 from registry.errors import Overloaded
-from registry.runtime.network_defaults import new_context, trusting_context
+from registry.runtime.network_defaults import load_certificate, new_context, trusting_context
 from registry.runtime.tasks import is_set_within, shielded
 
 #: Most concurrent DNS lookups. Each takes a thread, which cannot be interrupted.
@@ -42,7 +42,7 @@ class ClientTls(msgspec.Struct, frozen=True):
 
     def load_certificate(self, context: ssl.SSLContext) -> None:
         if self._has_certificate():
-            context.load_cert_chain(self.cert_file, self.key_file or None)
+            load_certificate(context, self.cert_file, self.key_file)
 
     def read(self) -> tuple[bytes | None, bytes | None, bytes | None]:
         """Return the authorities, the key and the certificate in PEM. Blocks; raises `OSError`."""

@@ -10,7 +10,9 @@ from registry.cli.command import (
     file_error,
     file_fails_as,
 )
+from registry.errors import InvalidText
 from registry.runtime.private_files import open_private
+from registry.values.text.file_text import file_text
 from registry.values.text.goflags import Flag, pairs_flag
 
 
@@ -70,12 +72,12 @@ def _exchanged_token(call: Invocation) -> Any:
 
 def _bearer_token(path: str) -> str:
     try:
-        with open(path, encoding="utf-8") as file:
-            token = file.read().strip()
+        with open(path, "rb") as file:
+            token = file_text(file.read()).strip()
     except OSError as error:
         raise CommandError(file_error(path, error)) from error
-    except UnicodeDecodeError as error:
-        raise CommandError(f"{path}: the file is not UTF-8 text") from error
+    except InvalidText as error:
+        raise CommandError(f"{path}: {error}") from error
     if not token:
         raise CommandError(f"No bearer token found in {path}")
     return token

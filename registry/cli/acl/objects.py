@@ -7,7 +7,8 @@ from typing import Any
 from registry.cli.command import CommandError, Invocation, UsageError, fails_as, read_data
 from registry.cli.deleting import may_exist
 from registry.client import key_path
-from registry.errors import NotFound, Rejected
+from registry.errors import InvalidText, NotFound, Rejected
+from registry.values.text.file_text import file_text
 from registry.values.text.goflags import Flag, switch
 
 #: A token, policy, role, auth method or binding rule, in the format of the API.
@@ -141,8 +142,9 @@ def validate_required(call: Invocation, *flags: str, wording: str = "required") 
 
 
 def read_text(argument: str, failure: str) -> str:
-    """Read UTF-8 text given as @FILE, - (stdin) or literally. `failure` prefixes any error."""
+    """Read text given as @FILE, - (stdin) or literally. `failure` prefixes any error."""
     try:
-        return read_data(argument, failure).decode()
-    except UnicodeDecodeError:
-        raise CommandError(f"{failure} the data is not UTF-8 text") from None
+        return file_text(read_data(argument, failure))
+    except InvalidText as error:
+        source = argument[1:] if argument.startswith("@") else "the data"
+        raise CommandError(f"{failure} {source}: {error}") from None

@@ -51,11 +51,12 @@ def _variable(text: str) -> tuple[str, str]:
 def _read_file(path: str) -> list[Fields]:
     """The blocks `TemplatedPolicy "builtin/service" { Name = "web" }` of a file."""
     from registry.acl.rules import named_blocks  # imported here: few commands need the parser
-    from registry.values.text.hcl import HclReader
+    from registry.values.text.hcl import HclReader, validate_clear
 
     text = read_text(f"@{path}", "Error loading templated policies:")
     with fails_as(f"Error loading templated policies: {path}"):
         document = HclReader(text, joins_lists=True).read()
+        validate_clear(text)
         if {word.lower() for word in document} != {"templatedpolicy"}:
             raise Rejected('expected blocks such as TemplatedPolicy "builtin/node" { Name = "a" }')
         return [

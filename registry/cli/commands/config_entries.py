@@ -163,6 +163,7 @@ def _decoding_failure(error: ApiError) -> CommandError:
 
 def _entry(argument: str) -> dict[str, Any]:
     """Read an entry from a file or standard input, in JSON or HCL."""
+    from registry.config.file_rules import decoded, parse_new
     from registry.config.formats import load_hcl
 
     if not argument:
@@ -172,7 +173,7 @@ def _entry(argument: str) -> dict[str, Any]:
     with file_fails_as("Failed to load data: Failed to read file", argument):
         data = sys.stdin.buffer.read() if argument == "-" else Path(argument).read_bytes()
     with fails_as("Failed to decode config entry input"):
-        entry = dict(load_hcl(Path(argument), data.decode("utf-8", "replace")))
+        entry = dict(parse_new(Path(argument), decoded(Path(argument), data), load_hcl))
     return {name: _single_blocks(value, name) for name, value in entry.items()}
 
 

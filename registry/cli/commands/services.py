@@ -110,7 +110,7 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
 
     with brief_plugin_errors():
         plugins = load_all()  # plugins may provide file formats and check types
-        suffixes = {source.suffix.lower() for source in plugins.definition_sources()}
+        suffixes = {source.suffix for source in plugins.definition_sources()}
         bodies = [body for path in _files(paths, suffixes) for body in _bodies_of(path, plugins)]
     if not bodies:
         raise CommandError(f"Error! No service is defined in: {', '.join(paths)}")
@@ -118,17 +118,16 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
 
 
 def _bodies_of(path: Path, plugins: Plugins) -> list[dict[str, Any]]:
+    from registry.config.file_rules import read_text
     from registry.config.loading import read_service_bodies
 
     try:
-        return read_service_bodies(path, path.read_text(encoding="utf-8"), plugins)
+        return read_service_bodies(path, read_text(path), plugins)
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise CommandError(
             f"Error: config: Open failed on {path}. open {path}: {reason}"
         ) from error
-    except UnicodeDecodeError as error:
-        raise CommandError(f"Error: {path}: the file is not UTF-8 text") from error
 
 
 def _files(paths: list[str], suffixes: Set[str]) -> Iterator[Path]:

@@ -48,6 +48,7 @@ from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
 from registry.client import Settings
 from registry.runtime.certificates import certificates_in, new_authority, new_key
 from registry.runtime.private_files import open_private, replace_private_file, sync_directory
+from registry.values.text.file_text import file_text
 
 #: Pseudo host names for the tokens that hosts share, as in `-revive=_dns`. No real host can have
 #: these names.
@@ -225,7 +226,7 @@ class ClusterDirectory:
             ) from None
 
     def secrets(self) -> Secrets:
-        return Secrets(*((self.admin / name).read_text() for name in SECRET_FILES))
+        return Secrets(*(read_text(self.admin / name) for name in SECRET_FILES))
 
     def authority(self) -> Certificate:
         """Return the authority that signs new certificates. Raises `CommandError`."""
@@ -359,6 +360,11 @@ def validate_hosts(hosts: Sequence[Host]) -> None:
             seen.add(word)
 
 
+def read_text(path: Path) -> str:
+    """Return the text of a file whose content is ASCII, except for remarks in any encoding."""
+    return file_text(path.read_bytes(), errors="replace")
+
+
 def read_certificate(path: Path) -> Certificate:
     """Return the first certificate of a file. Raises `CommandError` if it has none."""
     if found := certificates_in(path.read_bytes()):
@@ -368,7 +374,7 @@ def read_certificate(path: Path) -> Certificate:
 
 def read_json[T](path: Path, kind: type[T]) -> T:
     """Decode a JSON file. Raises `CommandError` if the content is invalid."""
-    content = parse_json(path.read_bytes().decode(errors="replace"), f"{path}:")
+    content = parse_json(read_text(path), f"{path}:")
     try:
         return msgspec.convert(content, kind)
     except msgspec.ValidationError as error:

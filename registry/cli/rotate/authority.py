@@ -9,7 +9,7 @@ from pathlib import Path
 
 from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import PROGRAM, Invocation, command, fails_as
-from registry.cli.init.directory import SECRET_FILES, ClusterDirectory
+from registry.cli.init.directory import SECRET_FILES, ClusterDirectory, read_text
 from registry.cli.rotate.agents import ONLY_DATACENTER, Behind
 from registry.cli.rotate.rotation import FLAGS, Rotation, open_rotation
 from registry.cli.tls.create import AUTHORITY_DAYS, AUTHORITY_NAME
@@ -86,7 +86,7 @@ def _wrong_clocks(directory: ClusterDirectory) -> Behind:
 
 def _begin(rotation: Rotation, *, others_are_gone: bool) -> None:
     path = rotation.directory.admin / SECRET_FILES.authority
-    old = next(iter(by_fingerprint(path.read_text())), "")
+    old = next(iter(by_fingerprint(read_text(path))), "")
     running = rotation.by_fingerprints(
         lambda agent: None if agent.issuer in ("", old) else f"has no certificate signed by {path}"
     )
@@ -130,7 +130,7 @@ def trusting_files(
     folders = (*rotation.hosts().values(), *rotation.directory.user_folders())
     paths = [each / "ca.pem" for each in folders]
     paths.append(rotation.directory.admin / SECRET_FILES.authority)
-    return {each: "".join(change(by_fingerprint(each.read_text())).values()) for each in paths}
+    return {each: "".join(change(by_fingerprint(read_text(each))).values()) for each in paths}
 
 
 def _signed_files(rotation: Rotation) -> dict[Path, str]:
@@ -149,6 +149,6 @@ def renewed_files(paths: Iterable[Path], authority: str, authority_key: str) -> 
         key = new_key()
         files[path.with_stem(f"{path.stem}-key")] = key
         with fails_as(str(path)):
-            former = path.read_text()
+            former = read_text(path)
             files[path] = renewed_certificate(former, authority, authority_key, public_key(key))
     return files

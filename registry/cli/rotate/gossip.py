@@ -13,6 +13,7 @@ from registry.api_objects.keys import FingerprintsObject, PoolKeysObject
 from registry.cli.command import PROGRAM, CommandError, Invocation, command
 from registry.cli.commands.keyring import PATH
 from registry.cli.commands.local import new_gossip_key
+from registry.cli.init.directory import read_text
 from registry.cli.output import warn
 from registry.cli.responses import decode
 from registry.cli.rotate.agents import ABSENT, ONLY_DATACENTER, Agents, Behind
@@ -114,7 +115,7 @@ def _key_in(path: Path) -> str:
         replace_private_file(path, f"{new_gossip_key()}\n".encode())
         sync_directory(path.parent)
     with suppress(ValueError):
-        if len(key := b64decode(path.read_bytes().strip(), validate=True)) in (16, 24, 32):
+        if len(key := b64decode(read_text(path).strip(), validate=True)) in (16, 24, 32):
             return b64encode(key).decode()
     raise CommandError(f"{path} is not a key as `{PROGRAM} keygen` prints it")
 

@@ -10,7 +10,7 @@ from registry.api_objects.keys import SecretsKeysObject, ServerKeysObject
 from registry.cli.command import PROGRAM, CommandError, Invocation, UsageError, command
 from registry.cli.commands.local import new_gossip_key
 from registry.cli.init.cluster import RETIRED, keys_in_use
-from registry.cli.init.directory import SECRET_FILES
+from registry.cli.init.directory import SECRET_FILES, read_text
 from registry.cli.output import warn
 from registry.cli.responses import decode
 from registry.cli.rotate.agents import ABSENT, ANSWER_S, Agents, Behind
@@ -166,7 +166,7 @@ class _Keys:
             if key not in self._known:
                 raise CommandError(f"{self._path} has no key {key}, only {', '.join(self._known)}")
         # Keep all keys that are not retired, including the new key of an unfinished rotation.
-        in_files = keys_in_use(self._path.read_text())
+        in_files = keys_in_use(read_text(self._path))
         keys = [*self._used, *wanted, *(k for k, text in self._known.items() if text in in_files)]
         self._give(keys, "all servers have the key, until the next rotation")
 

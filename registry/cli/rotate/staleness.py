@@ -13,7 +13,7 @@ from typing import Any
 
 from registry.api_objects.keys import FingerprintsObject
 from registry.cli.command import PROGRAM, CommandError
-from registry.cli.init.directory import read_json
+from registry.cli.init.directory import read_json, read_text
 from registry.cli.rotate.agents import Agents
 from registry.runtime.certificates import by_fingerprint, lifetime_of, read_certificate_files
 from registry.runtime.key_files import read_keys
@@ -41,7 +41,7 @@ def validate_secrets_keys(agents: Agents, servers: Iterable[Path]) -> None:
 def validate_authority(answers: Iterable[FingerprintsObject], hosts: Iterable[Path]) -> None:
     issuers = {each.issuer for each in answers if each.answered} - {""}
     for folder in hosts:
-        if issuers - by_fingerprint((folder / "ca.pem").read_text()).keys():
+        if issuers - by_fingerprint(read_text(folder / "ca.pem")).keys():
             raise _stale(folder / "ca.pem", "the authority")
 
 

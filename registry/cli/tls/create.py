@@ -15,6 +15,7 @@ from registry.runtime.certificates import (
 )
 from registry.runtime.private_files import open_private
 from registry.values.encryption.certificate_names import client_name_error, dns_name_error
+from registry.values.text.file_text import file_text
 from registry.values.text.goflags import Flag, integer, switch
 
 AUTHORITY_NAME = "Registry Agent CA"
@@ -144,7 +145,7 @@ def _lifetime(call: Invocation) -> timedelta:
 
 def _read(failure: str, path: str) -> str:
     with file_fails_as(failure, path):
-        return Path(path).read_text(errors="replace")
+        return file_text(Path(path).read_bytes(), errors="replace")
 
 
 def _existing(stem: str) -> str | None:

@@ -14,6 +14,7 @@ from registry.server.host import ReplicatedState
 from registry.state.acl.setup import SetUpAcl, propose_setup
 from registry.state.base import ReadOptions, Refused
 from registry.values.acl import Token
+from registry.values.text.file_text import file_text
 
 logger = logging.getLogger("registry.server.acl")
 
@@ -50,7 +51,7 @@ class AclBootstrap:
 
     def _reset_index(self) -> int:
         try:
-            return int(self._reset_file.read_text()) if self._reset_file else 0
+            return int(file_text(self._reset_file.read_bytes())) if self._reset_file else 0
         except FileNotFoundError:
             return 0
         except OSError, ValueError:

@@ -33,7 +33,7 @@ from pathlib import Path
 
 import msgspec
 
-from registry.errors import ConfigError, StorageError
+from registry.errors import ConfigError, InvalidText, StorageError
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import (
     Configuration,
@@ -52,6 +52,7 @@ from registry.server.cluster.seeding import lacks_seed
 from registry.state.indexes import APPLIED
 from registry.storage.keys import decode_u64
 from registry.storage.store import Store
+from registry.values.text.file_text import file_text
 
 logger = logging.getLogger("registry.server.recovery")
 
@@ -185,8 +186,8 @@ def read_peers(raw: bytes, known: Configuration, *, file: str) -> tuple[Peer, ..
     addresses.
     """
     try:
-        found = msgspec.json.decode(raw, type=list[_Peer | str])
-    except msgspec.DecodeError as error:
+        found = msgspec.json.decode(file_text(raw), type=list[_Peer | str])
+    except (msgspec.DecodeError, InvalidText) as error:
         raise ConfigError(
             f"not a list of servers with id and address: {error}", file=file
         ) from error

@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 from registry.characters import SPACES, TextPattern, literal
-from registry.errors import HclError
+from registry.errors import HclError, InvalidText
 from registry.values.sizes import limits
+from registry.values.text.hazards import line_at
 from registry.values.text.quote import quote
 
 #: Limit of nesting: deeper than any key needs, and well below the interpreter's own limit.
@@ -60,6 +61,11 @@ _TOKENS = TextPattern(
 )
 
 _ESCAPES = re.compile(r"\\(?:u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|x([0-9a-fA-F]{2})|([0-7]{3})|(.))")
+#: The group matches only in an escape that HCL does not have.
+_ANY_ESCAPE = re.compile(
+    r'\\(?:u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|x[0-9a-fA-F]{2}|[0-7]{3}|[abfnrtv"\\]|(.))', re.DOTALL
+)
+_LONE_RETURN = re.compile(r"\r[ \t]*+\S")
 _BREAKS = "\n\v\f\r\x1c\x1d\x1e\x85\u2028\u2029"
 _LINE = re.compile(f"[^{_BREAKS}]*+(?:\r\n|[{_BREAKS}])|[^{_BREAKS}]+")
 _SIMPLE_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"}
@@ -222,6 +228,25 @@ class HclReader:
     def _fail(self, reason: str, token: _Token | None = None) -> NoReturn:
         at = token or self._ahead
         raise HclError(reason, at.line, at.column)
+
+
+def validate_clear(text: str) -> None:
+    """Raise `InvalidText` for what `HclReader` accepts, but probably not as it was meant.
+
+    The reader itself must stay as it is, because stored policies depend on it.
+    """
+    if "\\" not in text and not _LONE_RETURN.search(text):
+        return
+    is_json = text.lstrip().startswith("{")
+    for match in _TOKENS.for_text(text).finditer(text):
+        if match.lastgroup == "string":
+            escapes = (each for each in _ANY_ESCAPE.finditer(match[0]) if each[1])
+            if unknown := next((it for it in escapes if not (is_json and it[1] == "/")), None):
+                reason = r"this backslash begins no escape; write a backslash in a string as \\"
+                raise InvalidText(reason, line_at(text, match.start() + unknown.start()))
+        elif match[0].startswith(("#", "//")) and _LONE_RETURN.search(match[0]):
+            reason = "this comment hides the next lines, because they end in CR; save them with LF"
+            raise InvalidText(reason, line_at(text, match.start()))
 
 
 def quote_hcl(text: str) -> str:

@@ -2,7 +2,7 @@
 
 import json
 
-BOM_REMEDY = "save the file as UTF-8 without a byte order mark (BOM)"
+from registry.values.text.hazards import invisible_hint
 
 #: Our words for the parser's messages, by their beginnings.
 _REASONS = {
@@ -24,7 +24,8 @@ def explained(error: json.JSONDecodeError) -> json.JSONDecodeError:
     rest = text[error.pos :]
     if before and not rest:
         return json.JSONDecodeError("missing } or ] at the end", text, len(before))
-    return json.JSONDecodeError(_reason(error.msg, before, rest), text, error.pos)
+    reason = _reason(error.msg, before, rest) + invisible_hint(rest[:1], 1)
+    return json.JSONDecodeError(reason, text, error.pos)
 
 
 def _reason(message: str, before: str, rest: str) -> str:
@@ -32,8 +33,6 @@ def _reason(message: str, before: str, rest: str) -> str:
         return "the file is empty"
     if "trailing comma" in message:
         return "remove the comma after the last item"
-    if rest.startswith("\N{BYTE ORDER MARK}"):
-        return BOM_REMEDY
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments; remove the comment"
     if rest.startswith(("'", "\N{LEFT DOUBLE QUOTATION MARK}")):

@@ -10,12 +10,14 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from registry.agent.files import selection
 from registry.agent.files.last_good import LAST_GOOD_FILE
 from registry.app.validation import validate_paths
 from registry.errors import ConfigError
+from registry.runtime.checksummed_files import checksum
 from registry.testing.in_process import agent_in_process
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import Guarded
@@ -532,3 +534,33 @@ async def test_a_file_that_is_deleted_and_written_again_keeps_its_service(
         monkeypatch.setattr(selection, "read_sources", read_during_checkouts)
         await agent.ok(RELOAD)
         assert ("web" in await agent.ok("GET agent/services")) == is_rewritten
+
+
+@pytest.mark.parametrize(
+    "text", ['node_meta { a = "%s" }', 'service { name = "web" meta { a = "%s" } }']
+)
+async def test_an_unclear_file_that_has_run_loads_until_it_is_edited(host: Host, text: str) -> None:
+    (path := host.files / "old.hcl").write_text(text % r"\d")
+    host.write("data", {"data_dir": str(host.data)})
+    await host.assert_no_start("old.hcl:1: this backslash")
+    # What 0.14.0 has stored: the text of definitions, and only the name of a file of settings.
+    stored = {bytes(path): path.read_text() if "service" in text else None}
+    content = msgspec.msgpack.encode(stored)
+    host.data.mkdir(exist_ok=True)
+    (host.data / LAST_GOOD_FILE).write_bytes(checksum(content) + b" " + content)
+    for _ in range(2):
+        async with host.agent("-server", "-bootstrap") as agent:
+            await agent.ok(RELOAD)
+            answer = await agent.send(f"GET agent/{'services' if 'service' in text else 'self'}")
+            assert '"a":"d"' in answer.text
+            await agent.until("operator/findings", lambda found: "old.hcl:1 has" in str(found))
+    findings, errors = validate_paths([host.files])
+    assert any("next edit must correct" in each.reason for each in findings)
+    assert not any("backslash" in str(each) for each in errors.found)
+    path.write_text(text % r"\w")
+    assert any("backslash" in str(each) for each in validate_paths([host.files]).errors.found)
+    if "service" in text:
+        async with host.agent("-server", "-bootstrap") as agent:
+            assert (await agent.ok("GET agent/services"))["web"]["Meta"] == {"a": "d"}
+    else:
+        await host.assert_no_start("old.hcl:1: this backslash")

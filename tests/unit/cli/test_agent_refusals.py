@@ -98,7 +98,9 @@ def test_an_invalid_command_line_is_rejected(
             'Interval must be > 0 for Script, HTTP, or TCP checks; add "interval": "10s"',
             id="check",
         ),
-        pytest.param("\xff", "a.json:1: the file is not UTF-8 text", id="not text"),
+        pytest.param(
+            "\xff", "a.json:1: the file is not UTF-8 text; save it as UTF-8", id="not text"
+        ),
         pytest.param("[" * 100_000, "a.json: invalid JSON: nested too deeply", id="nesting"),
     ],
 )

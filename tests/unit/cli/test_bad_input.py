@@ -19,11 +19,11 @@ from registry.testing.command_line import RunCommand
             ["members", "-token-file=bytes"], "Error loading token file: bytes", id="token file"
         ),
         pytest.param(
-            ["services", "register", "bytes"], "bytes: the file is not UTF-8 text", id="register"
+            ["services", "register", "bytes"], "bytes:1: the file is not UTF-8", id="register"
         ),
         pytest.param(
             ["services", "deregister", "bytes"],
-            "bytes: the file is not UTF-8 text",
+            "bytes:1: the file is not UTF-8 text",
             id="deregister",
         ),
         pytest.param(
@@ -40,7 +40,7 @@ from registry.testing.command_line import RunCommand
 def test_invalid_input_is_refused(
     cli: RunCommand, tmp_path: Path, words: list[str], error: str
 ) -> None:
-    (tmp_path / "bytes").write_bytes(b"\xff\xfe")
+    (tmp_path / "bytes").write_bytes(b"\xff")
     outcome = cli(*words)
     assert outcome.status == 1
     assert outcome.out == ""

@@ -77,8 +77,6 @@ NOT_JSON = {
     '{"services": [],}': "remove the comma",
     "// web\n{}": "no comments",
     "{'services': []}": "straight double quotes",
-    "\ufeff{}": "without a byte order mark",
-    '\ufeffservice { name = "a" }': "HCL: save the file as UTF-8 without",
     service() * 2: "a file holds one object",
     '{"check": {"ttl": 10s}}': "in quotes",
 }

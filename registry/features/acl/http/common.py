@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final, override
 
-from registry.acl.rules import unknown_word_error
+from registry.acl.rules import unclear_rules_error
 from registry.http.api import (
     ApiRequest,
     ApiResponse,
@@ -84,11 +84,13 @@ async def respond_with_one[V, T](
 UNKNOWN_WORD: Final = ErrorResponse(400, "Invalid ACL rules: …")
 
 
-async def validate_words(request: ApiRequest, rules: str) -> None:
-    """Raise `HttpError` 400 if new rules have a word that would be ignored.
+async def new_rules(request: ApiRequest, rules: str) -> str:
+    """Return the rules to store. Raises `HttpError` 400 if a part would be ignored or misread.
 
-    The state accepts such words, so that stored policies and old logs still load.
+    The state accepts such rules, so that stored policies and old logs still load.
     """
+    rules = rules.removeprefix("\N{BYTE ORDER MARK}")  # from a file that a client has read
     may_write = (await request.caller.permissions()).allows("acl", "", "write")
-    if may_write and (error := await asyncio.to_thread(unknown_word_error, rules)):
+    if may_write and (error := await asyncio.to_thread(unclear_rules_error, rules)):
         raise UNKNOWN_WORD.error(error)
+    return rules

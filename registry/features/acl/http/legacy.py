@@ -3,7 +3,7 @@
 from typing import Final, TypedDict
 
 from registry.api_objects.base import ApiObject
-from registry.features.acl.http.common import UNKNOWN_WORD, AclRoutes, find_one, validate_words
+from registry.features.acl.http.common import UNKNOWN_WORD, AclRoutes, find_one, new_rules
 from registry.features.acl.state.legacy import (
     DestroyLegacyToken,
     ListLegacyTokens,
@@ -61,7 +61,7 @@ async def _command(request: ApiRequest) -> SetLegacyToken:
     except BodyError as error:
         raise UNDECODABLE.error(error) from None
     secret, name, kind, rules = (given.get(each, "") for each in ("id", "name", "type", "rules"))
-    await validate_words(request, rules)
+    rules = await new_rules(request, rules)
     return SetLegacyToken(secret=secret, name=name, kind=kind or "client", rules=rules)
 
 

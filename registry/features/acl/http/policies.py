@@ -10,9 +10,9 @@ from registry.features.acl.http.common import (
     NOT_FOUND,
     UNKNOWN_WORD,
     AclRoutes,
+    new_rules,
     object_body,
     respond_with_one,
-    validate_words,
 )
 from registry.features.acl.http.objects import (
     ListedPolicyObject,
@@ -87,7 +87,7 @@ async def set_policy(request: ApiRequest) -> PolicyObject:
     if given.get("id", "") not in ("", policy_id):
         raise _OTHER_ID.error("Policy") if policy_id else _ID_GIVEN.error()
     policy = msgspec.convert({**given, "id": policy_id}, Policy)
-    await validate_words(request, policy.rules)
+    policy = msgspec.structs.replace(policy, rules=await new_rules(request, policy.rules))
     return policy_object(await write(request, SetPolicy(policy=policy)))
 
 

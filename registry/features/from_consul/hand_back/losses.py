@@ -14,6 +14,7 @@ from registry.agent.local.preparing import service_checks
 from registry.agent.records import FROM_FILE
 from registry.config.files import ConfigSource
 from registry.config.flags import AgentFlags
+from registry.config.formats import FORMATS
 from registry.config.loading import LoadedConfig, examine_flags
 from registry.errors import StorageError
 from registry.features.from_consul.hand_back.answers import Finding
@@ -25,6 +26,7 @@ from registry.runtime.tasks import wait_despite_cancellation
 from registry.state.backup.consul.versions import OLDEST, Version
 from registry.values.catalog import CRITICAL, PASSING
 from registry.values.text.quote import first_few
+from registry.values.text.suffixes import format_suffix
 
 #: Maps the topic of a finding to its level, text and remedy. "warning" means that data is lost.
 _TOPICS: dict[str, tuple[Literal["note", "warning", "blocker"], str, str]] = {
@@ -37,6 +39,11 @@ _TOPICS: dict[str, tuple[Literal["note", "warning", "blocker"], str, str]] = {
         "warning",
         "Consul does not read these files",
         "Convert them to HCL or JSON.",
+    ),
+    "suffix-case": (
+        "blocker",
+        "Consul will skip these files, because their extensions are not in lower case",
+        "Rename them to end in .hcl or .json.",
     ),
     "check-types": (
         "warning",
@@ -137,10 +144,12 @@ def _of_configuration(
     """Find the problems in the configuration that `consul validate` does not notice."""
     for source in sources:
         path = Path(source.name)
-        is_read = path.suffix in (".json", ".hcl") or flags.config_format
+        # Unlike the agent, Consul compares suffixes by case.
+        is_read = path.suffix in FORMATS or flags.config_format
         if path.is_file() and not is_read:
             if not is_for_plugins(source):
-                yield "config-files", source.name
+                topic = "suffix-case" if format_suffix(path) in FORMATS else "config-files"
+                yield topic, source.name
             continue
         for where, watch in source.decoded.definitions.get("watches", ()):
             for part in unknown_parts(watch, version):

@@ -176,6 +176,14 @@ async def test_losses_are_named_and_leave_no_service_unchecked(
 
 
 @pytest.mark.usefixtures("install")
+async def test_consul_would_skip_a_suffix_in_capitals(tmp_path: Path) -> None:
+    (path := tmp_path / "acl.HCL").write_text('acl { down_policy = "deny" }')
+    arguments = (f"-config-file={path}",)
+    async with agent_in_process(arguments=arguments, data_dir=tmp_path / "data") as agent:
+        assert await findings_of(agent) == {"blocker suffix-case": f"{path}."}
+
+
+@pytest.mark.usefixtures("install")
 async def test_a_ttl_check_within_the_service_of_a_file_loses_its_state(tmp_path: Path) -> None:
     within, beside = ({"id": name, "name": name, "ttl": "1h"} for name in ("within", "beside"))
     async with client(tmp_path, service={"name": "db", "check": within}, check=beside) as agent:
