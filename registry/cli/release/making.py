@@ -38,7 +38,9 @@ from registry.cli.release.rollouts import (
 from registry.cli.release.sending import DETACH, apply_plan, report, review, send
 from registry.cli.release.values import print_exact
 from registry.cli.responses import Decoded, decode
+from registry.errors import InvalidText
 from registry.values.text.durations import format_duration
+from registry.values.text.file_text import file_text
 from registry.values.text.goflags import Flag, switch
 
 #: The exit status of a plan with changes.
@@ -307,10 +309,18 @@ def _assignment(call: Invocation, pair: str) -> dict[str, Any]:
     name, equals, value = pair.partition("=")
     if not (name and equals):
         raise CommandError("Write each value as NAME=VALUE, such as db.pool=50")
-    try:
-        value = read_data(value).decode() if call["secret"] else value
-    except UnicodeDecodeError:
-        raise CommandError(f"The value of {name} is not text: encode it, as in base64") from None
+    if call["secret"]:
+        try:
+            value = file_text(read_data(value))
+        except InvalidText:
+            advice = "save it as UTF-8, or encode it, as in base64"
+            raise CommandError(f"The value of {name} is not text: {advice}") from None
+    elif value == "-" or value.startswith("@"):
+        source = "" if value == "-" else " FILE"
+        warn(
+            f"{screen.plain(name)} gets the text {screen.excerpt(value)} itself, because only "
+            f'-secret reads @FILE or -. To set the content, write NAME="$(cat{source})"'
+        )
     kind = "json" if call["json"] else ""
     return {"Name": name, "Value": value} | without_unset({"Type": kind, "Secret": call["secret"]})
 

@@ -359,6 +359,13 @@ def test_a_missing_space_in_yaml_is_named(registry: RunCommand) -> None:
     assert "write `name: value`, with a space" in registry("release", "plan", "config").err
 
 
+def test_set_says_that_it_reads_no_file(registry: RunCommand) -> None:
+    directory({"poster/default.yaml": "banner: a"})
+    registry("release", "apply", "config", "-m", "first")
+    result = registry("release", "set", "poster", "banner=@file")
+    assert (result.status, "banner gets the text @file itself" in result.err) == (0, True)
+
+
 def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     directory({"shop/default.yaml": "pool: 5", "shop/prod.yaml": "url: db"})
     assert "Missing -m" in registry("release", "apply", "config").err

@@ -7,7 +7,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, override
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.values import BYTES_MAX, SERVE_WHOLE, Dialect, Unwritable
+from registry.features.appconfig.documents.values import (
+    BYTES_MAX,
+    SERVE_WHOLE,
+    TOO_MANY_BYTES,
+    Dialect,
+    Unwritable,
+)
+from registry.values.text.hazards import invisible_hint, line_at
 
 _NEWLINE: Final = re.compile(r"\r\n|\r|\n")
 
@@ -31,6 +38,8 @@ def read_properties(text: str, dialect: Dialect) -> list[dict[str, str]]:
             continue
         match = _PROPERTY.fullmatch(line)
         assert match is not None
+        if line == "=======":
+            raise InvalidInput(f"remove this mark of a merge conflict (at line {number})")
         try:
             name, value = _unescaped(match[1]), _unescaped(match[2])
         except ValueError:
@@ -97,12 +106,20 @@ def _escaped(match: re.Match[str]) -> str:
 VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _ENV_LINE: Final = re.compile(
     r"""[ \t]*+ (?: (?:export[ \t]++)? (?P<name>[^=:\#\s]++(?::[^=:\#\s]++)*+) [ \t]*+
-        (?: [=:] (?: [ \t]*+ '(?P<single>(?:\\.|[^\\'])*+)'
+        (?: [=:] (?: (?P<joined>'[^']*+'(?:"'"'[^']*+')++ | '[^']*+'"" )
+                   | [ \t]*+ '(?P<single>(?:\\.|[^\\'])*+)'
                    | [ \t]*+ "(?P<double>(?:\\.|[^\\"])*+)"
                    | (?![ \t]*+['"]) (?P<bare>[^\n]*+) ) )?
     )? [ \t]*+ (?:\#[^\n]*+)? \n""",
     re.VERBOSE | re.DOTALL,
 )
+_ENV_NAME: Final = re.compile(r"(?![-+/\\&|<>])[^`'\"]*")
+#: A line that ends in a backslash, as a shell continues it. `DIR=C:\data\` is an ordinary value.
+_CONTINUED: Final = re.compile(r"[^\n]*[ \t]\\\n[ \t]*+[^\s#]|[^ \t][^\n]*\\\n[ \t]++[^\s#]")
+#: What has a meaning between double quotes, for a shell or for one of the dotenv libraries.
+_EXPANDS: Final = re.compile(r"""`|\$(?![\s.,:;/%&+)']|\Z)""")
+_NEEDS_BACKSLASH: Final = re.compile(r""""|\\(?=[\\'"$abfnrtv\n]|\Z)""")
+_UNESCAPED_BY_DOTENV: Final = re.compile(r"\\(\\|\Z)")
 _EXPANSION: Final = re.compile(r"(?<!\\)\$\{(\w++)(?::-([^{}]*+))?\}")
 _ENV_CONTROLS: Final = _CONTROLS | {"a": "\a", "b": "\b", "v": "\v"}
 #: Assignments that make a shell or the loader run code, whatever the quotes. For example, bash
@@ -115,28 +132,67 @@ _RUNS_CODE: Final = re.compile(
 )
 
 
-def read_env(text: str, given: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Parse an env file as python-dotenv and Compose do. A name without a value is ignored.
+def read_env(text: str) -> dict[str, str]:
+    """Parse a new env file as python-dotenv and Compose do. A name without a value is ignored."""
+    for line in _env_lines(text):
+        if reason := _unclear_reason(line):
+            raise InvalidInput(f"{reason} (at line {line_at(line.string, line.start())})")
+    return reread_env(text, {})
+
+
+def _env_lines(text: str) -> Iterator[re.Match[str]]:
+    text = _NEWLINE.sub("\n", text) + "\n"
+    at = 0
+    while at < len(text):
+        if (match := _ENV_LINE.match(text, at)) is None:
+            number = line_at(text, at)
+            hint = invisible_hint(text, number)
+            raise InvalidInput(f"expected NAME=value{hint} (at line {number})")
+        yield match
+        at = match.end()
+
+
+def _unclear_reason(line: re.Match[str]) -> str:
+    """Say why a line is probably a part of a longer value, or return ""."""
+    advice = "put a value of several lines in double quotes"
+    name, value = line["name"], line["bare"]
+    if name is None:
+        return ""
+    has_value = line.lastgroup != "name"
+    is_url = line.string.startswith("://", line.end("name"))
+    if is_url or not (_ENV_NAME if has_value else VARIABLE).fullmatch(name):
+        return f"expected NAME=value{invisible_hint(name, 1) or f'; {advice}'}"
+    if value and value.lstrip().startswith("`"):
+        return "backticks mean something else to each reader; put the value in single quotes"
+    if value and not re.search(r"\s#", value) and _CONTINUED.match(line.string, line.start()):
+        return f"a backslash does not continue a line; write one line, or {advice}"
+    return ""
+
+
+def reread_env(text: str, given: Mapping[str, str]) -> dict[str, str]:
+    """Parse an env file that has been accepted before.
 
     A reference to a name in `given` gets that value, in place of the file's.
     """
-    text = _NEWLINE.sub("\n", text) + "\n"
-    at = 0
     found: dict[str, str] = {}
-    while at < len(text):
-        if (match := _ENV_LINE.match(text, at)) is None:
-            number = text.count("\n", 0, at) + 1
-            raise InvalidInput(f"expected NAME=value (at line {number})")
-        if (value := match["single"]) is not None:
-            found[match["name"]] = re.sub(r"\\([\\'])", r"\1", value)
-        elif (value := match["double"]) is not None:
+    size = 0
+    for line in _env_lines(text):
+        if (value := line["joined"]) is not None:
+            value = value.removesuffix('""')[1:-1].replace("""'"'"'""", "'")
+        elif (value := line["single"]) is not None:
+            value = re.sub(r"\\([\\'])", r"\1", value)
+        elif (value := line["double"]) is not None:
             value = re.sub(
                 r"""\\([\\'"abfnrtv])""", lambda it: _ENV_CONTROLS.get(it[1], it[1]), value
             )
-            found[match["name"]] = _expanded(value, found, given or {})
-        elif (value := match["bare"]) is not None:
-            found[match["name"]] = _expanded(re.split(r"\s#", value)[0].strip(), found, given or {})
-        at = match.end()
+            value = _expanded(value, found, given)
+        elif (value := line["bare"]) is not None:
+            value = _expanded(re.split(r"\s#", value)[0].strip(), found, given)
+        else:
+            continue
+        found[line["name"]] = value
+        if (size := size + len(value)) > 2 * BYTES_MAX:
+            raise InvalidInput(TOO_MANY_BYTES)
     return found
 
 
@@ -165,7 +221,17 @@ def write_env(variables: dict[str, str]) -> bytes:
             raise Unwritable(f"a shell cannot set {name!r}: rename it, or read another format")
         if _RUNS_CODE.fullmatch(f"{name}={value}"):
             raise Unwritable(f"{name} can make a shell run code: rename it, or read another format")
-    return "".join(f"{name}={shlex.quote(value)}\n" for name, value in variables.items()).encode()
+    return "".join(f"{name}={_quoted(value)}\n" for name, value in variables.items()).encode()
+
+
+def _quoted(value: str) -> str:
+    """Quote for a shell, in a form that Node.js and python-dotenv read alike if there is one."""
+    if "'" not in value and not _UNESCAPED_BY_DOTENV.search(value):
+        return shlex.quote(value)
+    if not _EXPANDS.search(value):
+        return '"' + _NEEDS_BACKSLASH.sub(r"\\\g<0>", value) + '"'
+    # Several quoted parts tell `read_env` that a backslash is no escape here.
+    return shlex.quote(value) + ("" if "'" in value else '""')
 
 
 # INI

@@ -1,22 +1,29 @@
 """Reads a file into documents, the parsed form that a release stores."""
 
-import codecs
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import msgspec
 
-from registry.errors import InvalidInput
+from registry.errors import InvalidInput, InvalidText
 from registry.features.appconfig.documents import dynaconf
-from registry.features.appconfig.documents.json_format import read_json
-from registry.features.appconfig.documents.line_formats import read_env, read_ini, read_properties
+from registry.features.appconfig.documents.json_format import read_json_file
+from registry.features.appconfig.documents.line_formats import (
+    read_env,
+    read_ini,
+    read_properties,
+    reread_env,
+)
 from registry.features.appconfig.documents.names import name_of, scalars_of
 from registry.features.appconfig.documents.toml_format import read_toml
 from registry.features.appconfig.documents.values import (
     BYTES_MAX,
     DEPTH_MAX,
     SERVE_WHOLE,
+    TOO_MANY_BYTES,
+    TOO_MANY_VALUES,
+    VALUES_MAX,
     Dialect,
     FileFormat,
     bare,
@@ -24,13 +31,15 @@ from registry.features.appconfig.documents.values import (
     unpack,
 )
 from registry.features.appconfig.documents.yaml_format import read_yaml
+from registry.values.text.file_text import file_text
+from registry.values.text.hazards import validate_intact, validate_names
 
 #: A dialect decides how YAML's scalars are read, and how layers are merged (`layering.py`).
 DIALECTS: Final = ("", "spring", "dotnet", "helm", "dynaconf", "rails", "yaml-1.1")
 
 _READERS: Final[dict[FileFormat, Callable[[str, Dialect], list[Any]]]] = {
     "yaml": read_yaml,
-    "json": lambda text, _: [read_json(text)],
+    "json": lambda text, dialect: [read_json_file(text, dialect)],
     "toml": lambda text, _: [read_toml(text)],
     "properties": read_properties,
     "env": lambda text, _: [read_env(text)],
@@ -82,14 +91,21 @@ def format_of(path: str) -> FileFormat | None:
     return _SUFFIXES.get(suffix if dot else "", "env" if name.startswith(".env.") else None)
 
 
-def parse(data: bytes, format: FileFormat, dialect: Dialect = "") -> list[Document]:
-    """Parse a file into its non-empty documents, or one empty document if there are none.
+def parse(
+    data: bytes, format: FileFormat, dialect: Dialect = "", encoding: str = "utf-8"
+) -> list[Document]:
+    """Parse a new file into its non-empty documents, or one empty document if there are none.
 
-    Raises `InvalidInput`.
+    Raises `InvalidInput`, also if the file's meaning is unclear.
     """
     with reading():
-        trees = _READERS[format](_decoded(data, format), dialect)
+        text = file_text(data, encoding)
+        validate_intact(text)
+        if text.count("\n") > VALUES_MAX:
+            raise InvalidInput(TOO_MANY_VALUES)
+        trees = _READERS[format](text, dialect)
         validate_value(*trees)
+        _validate_names(data, text, trees)
     if not all(each is None or isinstance(bare(each), dict) for each in trees):
         is_typo = format == "yaml" and any(isinstance(it, str) and ":" in it for it in trees)
         advice = ": write `name: value`, with a space after the colon" if is_typo else ""
@@ -99,8 +115,8 @@ def parse(data: bytes, format: FileFormat, dialect: Dialect = "") -> list[Docume
 
 def built_from(data: bytes, values: Mapping[str, str]) -> list[str]:
     """Return the names of an env file that would have another value if it had these `values`."""
-    text = _decoded(data, "properties")  # the manifest may allow ISO-8859-1
-    old, new = read_env(text), read_env(text, values)
+    text = file_text(data, errors="replace")  # the manifest may allow ISO-8859-1
+    old, new = reread_env(text, {}), reread_env(text, values)
     return [name for name in old if old[name] != new[name]]
 
 
@@ -111,8 +127,10 @@ def reading() -> Iterator[None]:
         yield
     except InvalidInput:
         raise
+    except InvalidText as error:
+        raise InvalidInput(str(error)) from None
     except UnicodeError:
-        raise InvalidInput("it is not UTF-8 text") from None
+        raise InvalidInput(r"it is not UTF-8 text: a \u escape is half of a pair") from None
     except RecursionError:
         raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}") from None
     except ValueError:  # `int` raises it for a huge number
@@ -124,23 +142,29 @@ def validate_value(*values: Any) -> None:
 
     Call it inside `with reading()`, which turns these errors into `InvalidInput`.
     """
+    count = 0
+    for depth, level in enumerate(_levels(values)):
+        if depth > DEPTH_MAX:
+            raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}")
+        if (count := count + len(level)) > VALUES_MAX:
+            raise InvalidInput(TOO_MANY_VALUES)
     if len(pack(values)) > BYTES_MAX:
-        raise InvalidInput(f"its values take more than {BYTES_MAX >> 20} MiB")
-    level = list(values)
-    for _ in range(DEPTH_MAX + 1):
-        nested = (each for each in map(bare, level) if isinstance(each, (dict, list)))
-        level = [it for each in nested for it in (each.values() if type(each) is dict else each)]
-        if not level:
-            return
-    raise InvalidInput(f"it is nested deeper than {DEPTH_MAX}")
+        raise InvalidInput(TOO_MANY_BYTES)
 
 
-def _decoded(data: bytes, format: FileFormat) -> str:
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return data.decode("utf-16")
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        if format != "properties":
-            raise
-        return data.decode("latin-1")
+def _levels(values: Iterable[Any]) -> Iterator[list[Any]]:
+    """Yield the values, then the values inside them, and so on."""
+    while level := list(map(bare, values)):
+        yield level
+        nested = (each for each in level if isinstance(each, (dict, list)))
+        values = (it for each in nested for it in (each.values() if type(each) is dict else each))
+
+
+def _validate_names(data: bytes, text: str, trees: list[Any]) -> None:
+    names = (name for level in _levels(trees) for it in level if type(it) is dict for name in it)
+    if len(text) == len(data):
+        # Spring reads UTF-8 as ISO-8859-1. What counts is what the author sees.
+        with suppress(InvalidText):
+            text = file_text(data)
+            names = (it.encode("iso-8859-1", "replace").decode(errors="replace") for it in names)
+    validate_names(text, names)

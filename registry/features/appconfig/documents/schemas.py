@@ -10,6 +10,7 @@ from registry.features.appconfig.documents.json_format import guessed, read_json
 from registry.features.appconfig.documents.json_schema import InvalidSchema, Schema, Violation
 from registry.features.appconfig.documents.parsing import reading
 from registry.features.appconfig.documents.values import Secret, Untyped, bare, json_of, secrets_in
+from registry.values.text.file_text import file_text
 
 #: At most this many schema errors are reported.
 ERRORS_MAX: Final = 100
@@ -39,7 +40,7 @@ def violations(schema: bytes, configuration: _Merged) -> list[str]:
 def _read_schema(data: bytes) -> Schema:
     try:
         with reading():
-            document = _plain(read_json(data.decode("utf-8-sig")))
+            document = _plain(read_json(file_text(data)))
     except InvalidInput as error:
         raise InvalidSchema(str(error)) from None
     return Schema(document)

@@ -4,11 +4,12 @@ The writer is our own, because libraries move tables to the end and lose the spe
 """
 
 import re
-import tomllib
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, time
 from typing import Any, Final
+
+import tomli
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.names import Path, leaves_of, name_of
@@ -21,23 +22,36 @@ from registry.features.appconfig.documents.values import (
     json_of,
     mapped,
 )
+from registry.values.text.hazards import invisible_hint
 
 _TIME: Final = re.compile(
     r"(?:\d{4}-\d\d-\d\d[Tt ])?\d\d:\d\d:\d\d(?:\.\d+)?(?:[Zz]|[-+]\d\d:\d\d)?"
 )
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
+_BACKSLASH: Final = r"write a backslash as \\, or put the text in single quotes"
+#: Our words for those messages of the parser that do not say what to change.
+_REASONS: Final = {
+    "Cannot overwrite a value": "a name is repeated",
+    "Unescaped '\\' in a string": _BACKSLASH,
+    "Invalid hex value": _BACKSLASH,
+    "Unclosed array": "a comma or a closing bracket is missing before this",
+    "Unclosed inline table": "a comma or a closing brace is missing before this",
+    "Invalid value": 'write a value here, such as "text" in quotes, 1 or true',
+}
 
 
 def read_toml(text: str) -> Any:
+    """Parse TOML 1.1."""
     try:
-        tree = tomllib.loads(text, parse_float=decimal)
-    except tomllib.TOMLDecodeError as error:
-        place = re.search(r" \(at [^()]*\)$", str(error))
-        raise InvalidInput(f"TOML is malformed{place[0] if place else ''}") from None
-    spellings = {}  # tomllib does not keep the text of a time
+        tree = tomli.loads(text, parse_float=decimal)
+    except tomli.TOMLDecodeError as error:
+        place = f"at line {error.lineno}, column {error.colno}"
+        reason = _REASONS.get(error.msg, error.msg[:200]) + invisible_hint(text, error.lineno)
+        raise InvalidInput(f"TOML is malformed ({place}): {reason}") from None
+    spellings = {}  # tomli does not keep the text of a time
     for each in _TIME.findall(text):
         with suppress(ValueError):
-            spellings[tomllib.loads(f"time = {each}")["time"].isoformat()] = each
+            spellings[tomli.loads(f"time = {each}")["time"].isoformat()] = each
 
     def converted(value: Any) -> Any:
         if isinstance(value, (date, time)):

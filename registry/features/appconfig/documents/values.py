@@ -20,6 +20,9 @@ FileFormat = OpenEnum[
 #: Whose rules apply to a file; "" for the plain rules of its format.
 Dialect = OpenEnum[Literal["", "spring", "dotnet", "helm", "dynaconf", "rails", "yaml-1.1"]]
 
+#: The dialects whose own parsers accept a repeated name, and take its last value.
+ALLOW_REPEATS: Final = ("helm", "rails", "yaml-1.1")
+
 HIDDEN: Final = "<hidden>"
 COST_OF_WHOLE: Final = (
     "`format: whole` takes a file out of the settings of every application: it is not validated or "
@@ -33,6 +36,11 @@ DEPTH_MAX: Final = 64
 #: The size limit of an encoded document or a written result. Both leave the sandbox, so the
 #: sandbox's memory limit does not cover them.
 BYTES_MAX: Final = 16 << 20
+#: The most values in one file, with each alias counted as a copy, and the most lines. All files
+#: of a release are parsed in one job of the sandbox, so one file must not use up its limits.
+VALUES_MAX: Final = 200_000
+TOO_MANY_VALUES: Final = f"it has over {VALUES_MAX} values or lines: divide it, or ignore it"
+TOO_MANY_BYTES: Final = f"its values take more than {BYTES_MAX >> 20} MiB"
 
 
 class Unwritable(InvalidInput):

@@ -13,7 +13,11 @@ import yaml
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.values import (
+    ALLOW_REPEATS,
+    BYTES_MAX,
     DEPTH_MAX,
+    TOO_MANY_BYTES,
+    VALUES_MAX,
     Dialect,
     Scalar,
     Secret,
@@ -24,6 +28,7 @@ from registry.features.appconfig.documents.values import (
     json_of,
     text_of,
 )
+from registry.values.text.hazards import invisible_hint, line_at
 
 _STANDARD: Final = "tag:yaml.org,2002:"
 _TYPE_TAGS: Final = {_STANDARD + each for each in ("int", "float", "bool", "null")}
@@ -33,6 +38,11 @@ _LONE_TAGS: Final = re.compile(
     r"!(reset|override|relative|GetAZs|ruby/.+)"  # Compose, MkDocs, CloudFormation, Rails
     rf"|{_STANDARD}(str|null|map|seq|set|omap|binary|python/.+|([a-z]\w*\.){{2,}}[A-Z][\w$]*)"
 )
+
+#: A no-break space makes one text of what looks like an indented line, a list item or a pair.
+_NO_BREAK: Final = "[\xa0\u2007\u202f]"
+_FALSE_SPACE: Final = re.compile(f"{_NO_BREAK}.")
+_FALSE_INDENT: Final = re.compile(rf"(-|[\w.-]++:)?{_NO_BREAK}.")
 
 
 def _words(**values: Any) -> dict[str, Any]:
@@ -92,25 +102,50 @@ def read_yaml(text: str, dialect: Dialect = "") -> list[Any]:
     """Parse a YAML file, and return one value for each of its documents."""
     try:
         events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-        return [
-            _Composer(events, dialect).value(next(events), 0)
-            for event in events
-            if isinstance(event, yaml.DocumentStartEvent)
-        ]
+        composer = _Composer(events, dialect)
+        return [composer.document() for it in events if isinstance(it, yaml.DocumentStartEvent)]
     except yaml.YAMLError as error:
-        mark = getattr(error, "problem_mark", None)
-        place = f" (at line {mark.line + 1}, column {mark.column + 1})" if mark else ""
-        reason = getattr(error, "problem", None) or "it has a control character"
-        raise InvalidInput(f"YAML is malformed: {reason}{place}") from None
+        raise InvalidInput(f"YAML is malformed: {syntax_error(error, text)}") from None
+
+
+def syntax_error(error: yaml.YAMLError, text: str) -> str:
+    """Say what is wrong with a text, and where."""
+    if (mark := getattr(error, "problem_mark", None)) is None:
+        found = yaml.reader.Reader.NON_PRINTABLE.search(text)
+        return (
+            f"it has a control character (at line {line_at(text, found.start() if found else 0)})"
+        )
+    reason = f"{getattr(error, 'problem', '')}{invisible_hint(text, mark.line + 1)}"
+    line = "".join(text.splitlines()[mark.line : mark.line + 1])
+    if re.match(r" *\t", line) or line[mark.column :].startswith("\t"):
+        reason = "the line has a tab; use spaces"
+    return f"{reason} (at line {mark.line + 1}, column {mark.column + 1})"
 
 
 class _Composer:
-    """Builds the value of one document from the events of the parser."""
+    """Builds the values of a file's documents from the events of the parser."""
 
     def __init__(self, events: Iterator[Any], dialect: Dialect) -> None:
         self._events = events
         self._dialect = dialect
-        self._anchors: dict[str | None, Any] = {}
+        #: The value of each anchor, and what it adds to `_count` and `_characters`.
+        self._anchors: dict[str | None, tuple[Any, int, int]] = {}
+        #: The size of the file so far, with each alias counted as a copy.
+        self._count = 0
+        self._characters = 0
+        self._last_line = -1  # of the latest scalar
+
+    def document(self) -> Any:
+        self._anchors.clear()
+        return self.value(next(self._events), 0)
+
+    def _grow(self, event: Any, count: int, characters: int) -> None:
+        self._count += count
+        self._characters += characters
+        if self._count > VALUES_MAX:
+            raise _error(event, f"it has over {VALUES_MAX} values, with each alias as a copy")
+        if self._characters > BYTES_MAX:
+            raise _error(event, TOO_MANY_BYTES)
 
     def value(self, event: Any, depth: int) -> Any:
         if depth > DEPTH_MAX:
@@ -118,7 +153,11 @@ class _Composer:
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self._anchors:
                 raise _error(event, "an alias has no anchor: put text that starts with * in quotes")
-            return self._anchors[event.anchor]
+            value, count, characters = self._anchors[event.anchor]
+            self._grow(event, count, characters)
+            return value
+        count, characters = self._count, self._characters
+        self._grow(event, 1, len(getattr(event, "value", "")) + len(event.tag or ""))
         if isinstance(event, yaml.ScalarEvent):
             value = self._scalar(event)
         elif isinstance(event, yaml.SequenceStartEvent):
@@ -128,7 +167,7 @@ class _Composer:
         if event.tag not in _KNOWN_TAGS:
             value = Tagged(event.tag, value)
         if event.anchor:
-            self._anchors[event.anchor] = value
+            self._anchors[event.anchor] = value, self._count - count, self._characters - characters
         return value
 
     def _until_end(self) -> Iterator[Any]:
@@ -136,6 +175,11 @@ class _Composer:
             yield event
 
     def _scalar(self, event: Any) -> Any:
+        begins_line = event.start_mark.line != self._last_line
+        self._last_line = event.start_mark.line
+        if not event.style and (_FALSE_INDENT if begins_line else _FALSE_SPACE).match(event.value):
+            advice = "replace it by a space, or put the text in quotes"
+            raise _error(event, f"a no-break space stands where YAML needs a space: {advice}")
         if event.tag and not (event.value or event.style or _LONE_TAGS.fullmatch(event.tag)):
             advice = 'put text that starts with ! in quotes, or write "" after a real tag'
             raise _error(event, f"a tag has no value: {advice}")
@@ -156,7 +200,7 @@ class _Composer:
                     if not isinstance(base, dict):
                         raise _error(event, "<< needs a mapping")
                     found |= {name: each for name, each in base.items() if name not in found}
-            elif key in own and self._dialect not in ("helm", "rails", "yaml-1.1"):
+            elif key in own and self._dialect not in ALLOW_REPEATS:
                 raise _error(event, "a name is repeated")
             else:
                 found[key] = value
@@ -165,6 +209,7 @@ class _Composer:
 
     def _key(self, event: Any, depth: int) -> str:
         key = self.value(event, depth)
+        self._count -= 1  # a name is no value
         if isinstance(key, str):
             return key
         if isinstance(key, (dict, list, Tagged)):
@@ -232,6 +277,6 @@ def _scalar_event(value: Any, tag: str | None) -> yaml.Event:
     elif isinstance(value, str) and not isinstance(value, TypedKey):
         if _LINE_BREAK.search(text):
             style = '"'
-        elif text.lower() in _ALL_WORDS or _AMBIGUOUS.match(text):
+        elif text.lower() in _ALL_WORDS or _AMBIGUOUS.match(text) or _FALSE_INDENT.match(text):
             style = "'"
     return yaml.ScalarEvent(None, tag, (not tag, not tag), text, style=style)

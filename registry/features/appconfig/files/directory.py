@@ -23,6 +23,7 @@ from registry.features.appconfig.files.content import (
 from registry.features.appconfig.files.layers import Parser
 from registry.features.appconfig.files.layouts import ADVICE, survey
 from registry.features.appconfig.files.manifest import Manifest, read_manifest
+from registry.features.appconfig.files.misnamed import like_manifest, validate_no_manifest
 from registry.features.appconfig.files.paths import (
     Place,
     Role,
@@ -31,6 +32,7 @@ from registry.features.appconfig.files.paths import (
     is_server_file,
     scripts_beside,
 )
+from registry.features.appconfig.files.patterns import without_ignored
 from registry.features.appconfig.files.tree import (
     ANY,
     ENTRIES_PER_APPLICATION_MAX,
@@ -68,7 +70,8 @@ def wanted_paths(
 ) -> list[str]:
     """Return the paths that the applications in `only` (or all) need. Raises `InvalidInput`."""
     names = set(only)
-    places = survey(paths, read_manifest(manifest), released).places
+    parsed = read_manifest(manifest)
+    places = survey(paths, parsed, released).places
     may_import = any(each.dialect == "spring" for each in places)
 
     def is_wanted(place: Place) -> bool:
@@ -76,9 +79,14 @@ def wanted_paths(
             return True
         return may_import and place.path.endswith(SPRING_SUFFIXES)
 
-    return sorted(
-        {each.path for each in places if is_wanted(each)} | {MANIFEST}.intersection(paths)
-    )
+    wanted = {each.path for each in places if is_wanted(each)} | {MANIFEST}.intersection(paths)
+    return sorted(wanted.union(_like_manifest(paths, parsed)))
+
+
+def _like_manifest(paths: list[str], manifest: Manifest) -> list[str]:
+    return [
+        each for each in like_manifest(paths) if each in without_ignored(paths, manifest.ignore)
+    ]
 
 
 def read_directory(
@@ -96,12 +104,14 @@ def read_directory(
     """
     manifest = read_manifest(files.get(MANIFEST))
     found = survey([*files, *paths], manifest, released)
+    similar = _like_manifest(list({*files, *paths}), manifest)
+    validate_no_manifest({path: files[path] for path in similar if path in files})
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
     found.validate_layout(files)
     parser = Parser({path: files[path] for path in found.paths}, manifest, unreadable or {})
     for place in found.places:
-        if place.role == "values":
+        if place.role == "values" and not place.error:
             parser.read(place)
     is_spring = found.layout == "spring"
     places = [_checked(each, parser, is_spring) for each in found.places]
@@ -138,6 +148,8 @@ def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
         raise InvalidInput(f"{place.path}: a schema is for all profiles: remove its profile")
     if place.path in parser.unreadable and place.owners != (ANY,):
         place = replace(place, error=parser.unreadable[place.path])
+    elif place.role != "values" and place.format != "whole":  # a rule may serve any bytes
+        place = replace(place, error=parser.unparsed_error(place))
     try:
         validate_name(place.profile or DEFAULT)
     except InvalidInput as error:

@@ -1,14 +1,15 @@
 """Parses a configuration file into its parts: its documents or sections."""
 
-import codecs
 import posixpath
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.dynaconf import MARK
-from registry.features.appconfig.documents.parsing import Document, parse
+from registry.features.appconfig.documents.json_format import read_json_file
+from registry.features.appconfig.documents.parsing import Document, parse, reading
 from registry.features.appconfig.documents.values import COST_OF_WHOLE
 from registry.features.appconfig.files.activation import (
     ALWAYS,
@@ -30,6 +31,8 @@ from registry.features.appconfig.files.manifest import Manifest
 from registry.features.appconfig.files.paths import Place, stem_of
 from registry.features.appconfig.files.spring import format_of
 from registry.features.appconfig.files.tree import Part
+from registry.values.text.file_text import file_text
+from registry.values.text.hazards import line_at, validate_intact_bytes
 from registry.values.text.quote import first_few
 
 #: How an encrypted value starts (for Jasypt, sops and Spring's server), and the warning about it.
@@ -43,11 +46,25 @@ _ENCRYPTED: Final = {
         "it, Spring falls back to the value in its jar. Set the key, or use `release set -secret`"
     ),
 }
-_UTF8_IN_VALUE: Final = re.compile(rb"(?m)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]")
+_UTF8_IN_VALUE: Final = re.compile(r"(?ma)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]")
 #: Matches the expressions that dynaconf evaluates while it loads a file.
-_COMPUTED: Final = re.compile(rb"dynaconf_include|(?<=[\"' =])@[a-z_]{3,20}(?=[\"' ])")
+_COMPUTED: Final = re.compile(r"dynaconf_include|(?<=[\"' =])@[a-z_]{3,20}(?=[\"' ])")
 _IMPORT: Final = re.compile(r"spring\.config\.import(\[\d+\])?")
 _UNEXPANDED: Final = re.compile(r"\$\{\w+\}")
+_WITHOUT_BRACES: Final = re.compile(r"\$[A-Za-z_]\w*")
+_INI_NAME: Final = r"(?m)^[ \t]*+([^\s;#\[=:][^=:\n]*+)[=:]"
+#: Values that INI parsers read in different ways, and the warning about them.
+_DISPUTED_IN_INI: Final = {
+    re.compile(_INI_NAME + r".*?[ \t][;#]"): (
+        "the text after ; or # is served as a part of the value of {}. "
+        "If it is a comment, move it to a line of its own"
+    ),
+    re.compile(_INI_NAME + r"""[ \t]*+(["']).*\2[ \t\r]*+$"""): (
+        "the quotes are served as a part of the value of {}. If you do not mean that, remove them"
+    ),
+}
+#: The formats whose standards demand Unicode, so that the manifest's `encoding` does not apply.
+_ALWAYS_UNICODE: Final = ("yaml", "json", "toml")
 _NAMES_SHOWN_MAX: Final = 10
 
 
@@ -84,19 +101,35 @@ class Parser:
             imported = (each for part in self.parsed[path] for each, _ in part.imports)
             waiting += (Place(path=it, format=format_of(it), dialect="spring") for it in imported)
 
+    def unparsed_error(self, place: Place) -> str:
+        """Return why a schema or a whole file cannot be released, or ""."""
+        data = self._files[place.path]
+        try:
+            with reading():
+                validate_intact_bytes(data)
+                if place.role == "schema":
+                    read_json_file(file_text(data))
+        except InvalidInput as error:
+            # Spring's layout serves every file that lies around, also to unrelated applications.
+            if place.role == "schema" or place.dialect != "spring":
+                return f"{place.path}: {error}"
+            self.warnings.append(f"{place.path} is served as it is, but {error}")
+        return ""
+
     def _parse(self, place: Place) -> Iterator[Part]:
-        data = self._as_utf8(place)
+        encoding = self._encoding_of(place)
+        documents = parse(self._files[place.path], place.format, place.dialect, encoding)
+        text = file_text(self._files[place.path], encoding)
         # `properties()` is slow. Skip it if there is no secret, Spring setting or placeholder.
-        is_plain = place.dialect != "spring" and not re.search(rb"cipher|ENC|spring|\$\{", data)
-        documents = parse(data, place.format, place.dialect)
-        self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, data))
+        is_plain = place.dialect != "spring" and not re.search(r"cipher|ENC|spring|\$", text)
+        self.warnings += (f"{place.path}: {each}" for each in _unevaluated(place, text))
         # Whether `spring.profiles` restricts a document to some profiles. In other files, such as
         # the values of a Helm chart, it is an ordinary setting.
         is_chosen = place.dialect == "spring" or (not place.dialect and len(documents) > 1)
         for number, document in enumerate(documents):
             properties = {} if is_plain else document.properties()
             conditions = conditions_of(properties) if is_chosen else ALWAYS
-            warnings = _warnings(place, properties, conditions)
+            warnings = _warnings(place, text, properties, conditions)
             self.warnings += (f"{place.path}: {each}" for each in warnings)
             if place.has_sections:
                 yield from self._sections(document, place)
@@ -144,19 +177,21 @@ class Parser:
                 if is_name(profile) and not self._listed.is_for_another(stem_of(other), name):
                     yield other, profile
 
-    def _as_utf8(self, place: Place) -> bytes:
-        data = self._files[place.path]
-        encoding = self._encoding
-        if data.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            return data
-        if not encoding and (place.format, place.dialect) == ("properties", "spring"):
-            encoding = "iso-8859-1"
-            if _UTF8_IN_VALUE.search(data):
+    def _encoding_of(self, place: Place) -> str:
+        """Return the encoding that a file has unless it begins with a byte order mark."""
+        if place.format in _ALWAYS_UNICODE:
+            return "utf-8"
+        is_springs = (place.format, place.dialect) == ("properties", "spring")
+        encoding = self._encoding or ("iso-8859-1" if is_springs else "utf-8")
+        if encoding != "utf-8":
+            text = file_text(self._files[place.path], encoding, "replace")
+            if len(text) == len(self._files[place.path]) and _UTF8_IN_VALUE.search(text):
+                cause = f"as {MANIFEST} says" if self._encoding else "as Spring does"
                 self.warnings.append(
-                    f"{place.path} looks like UTF-8, but is read as ISO-8859-1, as Spring does. "
+                    f"{place.path} looks like UTF-8, but is read as ISO-8859-1, {cause}. "
                     f"To change that, write `encoding: utf-8` into {MANIFEST}"
                 )
-        return data.decode(encoding).encode() if encoding == "iso-8859-1" else data
+        return encoding
 
     def _sections(self, document: Document, place: Place) -> Iterator[Part]:
         dialect = place.dialect
@@ -180,21 +215,27 @@ class Parser:
         return digest
 
 
-def _unevaluated(place: Place, data: bytes) -> Iterator[str]:
+def _unevaluated(place: Place, text: str) -> Iterator[str]:
     """Find syntax that the file's own framework would evaluate, but the registry does not."""
-    if place.dialect == "dynaconf" and (code := _COMPUTED.search(data)):
-        yield f"{code[0].decode()} is served as it is"
-    if place.format == "yaml" and re.search(rb"(?m)^[^#\n]*<%", data):
+    if place.dialect == "dynaconf" and (code := _COMPUTED.search(text)):
+        yield f"{code[0]} is served as it is"
+    if place.format == "yaml" and re.search(r"(?m)^[^#\n]*<%", text):
         yield (
             "<% … %> is served as it is. If the application evaluates it, make it a whole file. "
             + COST_OF_WHOLE
         )
-    if place.format == "ini" and not place.has_sections and b"[DEFAULT]" in data:
+    if place.format == "ini" and not place.has_sections and "[DEFAULT]" in text:
         yield "[DEFAULT] is an ordinary section: the others do not inherit its values"
+    is_plain_ini = place.format == "ini" and place.dialect != "dynaconf"  # that removes quotes
+    for pattern, warning in _DISPUTED_IN_INI.items() if is_plain_ini else ():
+        if found := list(islice(pattern.finditer(text), _NAMES_SHOWN_MAX + 1)):
+            names = [f"{it[1].strip()[:200]!r} (line {line_at(text, it.start())})" for it in found]
+            more = ", and further names" * (len(names) > _NAMES_SHOWN_MAX)
+            yield warning.format(", ".join(names[:_NAMES_SHOWN_MAX]) + more)
 
 
 def _warnings(
-    place: Place, properties: Mapping[str, str], conditions: Sequence[Condition]
+    place: Place, text: str, properties: Mapping[str, str], conditions: Sequence[Condition]
 ) -> Iterator[str]:
     for marks, warning in _ENCRYPTED.items():
         if names := [name for name, it in properties.items() if it.lstrip().startswith(marks)]:
@@ -202,8 +243,20 @@ def _warnings(
             yield f"the encrypted text of {shown} {warning}"
     if not conditions:
         yield "a document with on-cloud-platform is never served: use on-profile"
-    if place.format == "env" and (mark := _UNEXPANDED.search("\n".join(properties.values()))):
+    if place.format == "env" and (mark := _unexpanded(text, properties.values())):
         yield (
-            f"{mark[0][:200]} is served as it is. Only names from earlier lines of the file are "
+            f"{mark[:200]} is served as it is. Only names from earlier lines of the file are "
             "expanded, because the registry does not know the program's environment"
+            + ("" if "{" in mark else f". For such a name, write ${{{mark[1:200]}}}")
         )
+
+
+def _unexpanded(text: str, values: Iterable[str]) -> str:
+    """Return a reference in the values of an env file. In single quotes, `$a` is plain text."""
+    quoted = set(re.findall(r"[=:][ \t]*+'([^']*+)'", text))
+    for value in values:
+        if mark := _UNEXPANDED.search(value) or (
+            value not in quoted and _WITHOUT_BRACES.search(value)
+        ):
+            return mark[0]
+    return ""

@@ -13,6 +13,7 @@ from registry.features.appconfig.files import folders, patterns, spring
 from registry.features.appconfig.files.content import MANIFEST, SPRING_SUFFIXES
 from registry.features.appconfig.files.listed import Listed
 from registry.features.appconfig.files.manifest import LayoutName, Manifest
+from registry.features.appconfig.files.misnamed import meant_path
 from registry.features.appconfig.files.paths import (
     Place,
     is_documentation,
@@ -70,6 +71,46 @@ def survey(paths: Iterable[str], manifest: Manifest, released: Released = UNRELE
         # released files.
         if {"", ".", ".."}.intersection(path.split("/")):
             validate_path(path)
+    if not (misnamed := _misnamed(paths, manifest, released)):
+        return _survey(paths, manifest, released)
+    # Each of these files stops the applications that would get it under its right name.
+    found = _survey(sorted({misnamed.get(it, it) for it in paths}), manifest, released)
+    right = set(paths) - misnamed.keys()
+    places = [each for each in found.places if each.path in right]
+    for path, meant in misnamed.items():
+        advice = f"rename it, or list it under `ignore` in {MANIFEST}"
+        error = f"{path}: its name is close to {meant}, but it would not be read as that: {advice}"
+        uses = (each for each in found.places if each.path == meant and each.role != "whole")
+        places += (Place(path=path, owners=it.owners, format="yaml", error=error) for it in uses)
+        validate_path(path)
+    return found._replace(places=places)
+
+
+def _misnamed(paths: list[str], manifest: Manifest, released: Released) -> dict[str, str]:
+    """Return the right name of each file whose slip keeps it from being values or a schema."""
+    meant = {path: right for path in paths if (right := meant_path(path, manifest)) != path}
+    for place in patterns.places(list(meant), manifest):  # a rule says what the file is
+        meant.pop(place.path, None)
+    if not meant:
+        return {}
+    try:
+        found = _survey(sorted({meant.get(it, it) for it in paths}), manifest, released)
+    except InvalidInput:
+        return {}
+    parsed = {each.path for each in found.places if each.role != "whole"}
+    misnamed = {path: right for path, right in meant.items() if right in parsed}
+    if found.layout != "folders":
+        return misnamed
+    # Here, an extension counts in any case.
+    return {it: right for it, right in misnamed.items() if right != _with_small_suffix(it)}
+
+
+def _with_small_suffix(path: str) -> str:
+    rest, suffix = posixpath.splitext(path)
+    return rest + suffix.lower()
+
+
+def _survey(paths: list[str], manifest: Manifest, released: Released) -> Survey:
     places = patterns.places(paths, manifest)
     taken = {each.path for each in places}
     rest = [it for it in paths if not (it in taken or is_hidden(it) or is_documentation(it))]

@@ -6,14 +6,18 @@ import msgspec
 import yaml
 
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.parsing import DIALECTS, FORMATS
+from registry.features.appconfig.documents.parsing import DIALECTS, FORMATS, reading
 from registry.features.appconfig.documents.values import Dialect, FileFormat
+from registry.features.appconfig.documents.yaml_format import syntax_error
 from registry.features.appconfig.files.content import MANIFEST, validate_name
 from registry.features.appconfig.files.paths import validate_path
 from registry.features.appconfig.files.policy import EACH_PROFILE, Terms
+from registry.values.text.file_text import file_text
+from registry.values.text.hazards import validate_intact
 
 LayoutName = Literal["", "folders", "spring"]
 
+_LENGTH_MAX = 1 << 20
 _SHORT = msgspec.Meta(max_length=255)
 _Text = Annotated[str, _SHORT]
 _Texts = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=1000)]
@@ -37,6 +41,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
         _validate_choice("format", self.format, [*FORMATS, "whole", "schema"])
         _validate_choice("dialect", self.dialect, [each for each in DIALECTS if each])
         validate_path(self.name or MANIFEST)
+        _validate_slashes("path", self.path)
         for key, value in ("app", self.app), ("profile", self.profile):
             if value and f"{{{key}}}" in self.path:
                 raise ValueError(f"use either {{{key}}} in the path or `{key}`")
@@ -83,9 +88,18 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     profiles: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] = ()
     files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()
     ignore: _Texts = ()
-    #: The encoding of the files. The default is UTF-8, or ISO-8859-1 for Spring's `.properties`.
+    #: The encoding of properties, env and INI files: UTF-8, or ISO-8859-1 for Spring's properties.
     encoding: Literal["", "utf-8", "iso-8859-1"] = ""
     rollout: Policies = msgspec.field(default_factory=Policies)
+
+    def __post_init__(self) -> None:
+        for each in self.search_paths:
+            _validate_slashes("search_paths", each)
+
+
+def _validate_slashes(key: str, pattern: str) -> None:
+    if "\\" in pattern:
+        raise ValueError(f"`{key}` has a backslash: write / between folders")
 
 
 def _validate_choice(key: str, value: str, choices: list[str]) -> None:
@@ -100,14 +114,22 @@ class _Loader(yaml.BaseLoader):
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         found = super().construct_mapping(node, deep)
         if len(found) < len(node.value):
-            raise InvalidInput("a key is repeated: join its values")
+            names = [key.value for key, _ in node.value]
+            first = {name: at for at, name in reversed(list(enumerate(names)))}
+            again = next(node.value[at][0] for at, name in enumerate(names) if first[name] != at)
+            line = again.start_mark.line + 1
+            raise InvalidInput(f"a key is repeated: join its values (at line {line})")
         return found
 
 
 def read_manifest(data: bytes | None) -> Manifest:
     """Parse `registry.yaml`, or return the defaults if `data` is None. Raises `InvalidInput`."""
     try:
-        tree = _Loader(data or b"").get_single_data()
+        with reading():
+            validate_intact(text := file_text(data or b""))
+            if len(text) > _LENGTH_MAX:
+                raise InvalidInput(f"it has over {_LENGTH_MAX >> 20} MiB")
+            tree = _Loader(text).get_single_data()
         manifest = msgspec.convert(tree or {}, Manifest, strict=False)
         claimed = (each.removesuffix("*") for each in manifest.applications if each != "*")
         for name in (*claimed, *manifest.profiles, *manifest.rollout.applications):
@@ -115,7 +137,9 @@ def read_manifest(data: bytes | None) -> Manifest:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         where = f"{MANIFEST}, line {mark.line + 1}" if mark else MANIFEST
-        raise InvalidInput(f'{where}: invalid YAML. Quote patterns: "{{app}}/*.json"') from error
+        line = "".join(text.splitlines()[mark.line : mark.line + 1]) if mark else ""
+        advice = '. Quote patterns: "{app}/*.json"' if {"{", "*"} & set(line) else ""
+        raise InvalidInput(f"{where}: invalid YAML: {syntax_error(error, text)}{advice}") from error
     except (msgspec.ValidationError, InvalidInput) as error:
         raise InvalidInput(f"{MANIFEST}: {_with_advice(str(error))}") from error
     return manifest

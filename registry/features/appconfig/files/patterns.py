@@ -34,14 +34,36 @@ def compiled(pattern: str, app: str = _NAME) -> re.Pattern[str]:
     return re.compile("".join(parts))
 
 
-def without_ignored(paths: Iterable[str], patterns: Sequence[str]) -> list[str]:
+def without_ignored(paths: list[str], patterns: Sequence[str]) -> list[str]:
     """Return the paths that match none of the manifest's `ignore` patterns.
 
     As in `.gitignore`, patterns can match folders, and match at any depth if they have no slash.
+    Raises `InvalidInput` for a pattern that would silently let a private file through.
     """
-    anchored = (each if "/" in each.rstrip("/") else f"**/{each}" for each in patterns)
-    ignored = [re.compile(compiled(each).pattern + "(/|$)") for each in anchored]
-    return [path for path in paths if not any(each.match(path) for each in ignored)]
+    kept = paths
+    for pattern in patterns:
+        matches = _ignoring(pattern).match
+        if not any(map(matches, paths)) and (advice := _slip_in(pattern, paths)):
+            raise InvalidInput(f"{MANIFEST}: {pattern!r} in `ignore` matches no file: {advice}")
+        kept = [path for path in kept if not matches(path)]
+    return kept
+
+
+def _ignoring(pattern: str, flags: int = 0) -> re.Pattern[str]:
+    anchored = pattern if "/" in pattern.rstrip("/") else f"**/{pattern}"
+    return re.compile(compiled(anchored).pattern + "(/|$)", flags)
+
+
+def _slip_in(pattern: str, paths: list[str]) -> str:
+    """Return advice if a pattern that matches no file seems to be written for other rules."""
+    if "\\" in pattern:
+        return "write / between folders, not a backslash"
+    if re.search(r"^!|[?\[]", pattern):
+        return "the only wildcards are * and **, and ! has no meaning"
+    if not (pattern.isprintable() and pattern == pattern.strip()):
+        return "it has a space at one end, or an invisible character"
+    similar = next(filter(_ignoring(pattern, re.IGNORECASE).match, paths), "")
+    return similar and f"{similar[:255]!r} differs from it by case"
 
 
 class _Matcher:

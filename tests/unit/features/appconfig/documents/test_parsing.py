@@ -114,7 +114,11 @@ def test_the_expansion_of_an_env_file_is_bounded() -> None:
     [
         ("yaml", b"---\na: [1]\n---\n---\nb: {404: }", [{"a[0]": "1"}, {"b[404]": ""}]),
         ("properties", b"a=1\n#---\nb[]=2, 3", [{"a": "1"}, {"b[0]": "2", "b[1]": "3"}]),
-        ("properties", b"a=\xfc\n# title\n#---\nb=2\n #---\nc", [{"a": "ü", "b": "2", "c": ""}]),
+        (
+            "properties",
+            b"a=\xc3\xbc\n# title\n#---\nb=2\n #---\nc",
+            [{"a": "ü", "b": "2", "c": ""}],
+        ),
         ("properties", b"a[]=1\\,2\n#---\n# title\nb=2", [{"a[0]": "1,2", "b": "2"}]),
         ("yaml", b"a: [{}, 1]", [{"a[0]": "", "a[1]": "1"}]),
         ("json", '{"a": []}'.encode("utf-16"), [{"a": ""}]),

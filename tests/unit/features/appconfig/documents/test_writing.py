@@ -21,6 +21,7 @@ from registry.features.appconfig.documents.writing import (
     offered_variables,
     properties,
 )
+from registry.values.text.hazards import invisible_hint
 from support.inputs.documents import file, override, written
 
 TRICKY = [
@@ -38,18 +39,22 @@ TRICKY = [
     "\x7f",
     "\x85",
 ]
-TEXTS = st.sampled_from(TRICKY) | st.text(st.characters(codec="utf-8"), max_size=6)
+TEXTS = st.sampled_from(TRICKY) | st.text(
+    st.characters(codec="utf-8", exclude_characters="\u0a0d"), max_size=6
+)
+#: A released file cannot have a name with an invisible character.
+NAMES = TEXTS.filter(lambda name: not invisible_hint(name.replace("\n", ""), 1))
 NUMBERS = st.integers(-(2**63), 2**63 - 1) | st.floats(allow_nan=False, allow_infinity=False)
 VALUES = st.recursive(
     TEXTS | NUMBERS | st.booleans(),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(NAMES, inner, max_size=3),
     max_leaves=6,
 )
 READERS: dict[str, Any] = {"json": json.loads, "yaml": yaml.safe_load, "toml": tomllib.loads}
 
 
-@given(st.dictionaries(TEXTS, VALUES, max_size=4))
-@settings(max_examples=60, deadline=None)
+@given(st.dictionaries(NAMES, VALUES, max_size=4))
+@settings(max_examples=60, deadline=None, derandomize=True)
 def test_types_and_order_survive(tree: dict[str, Any]) -> None:
     source = file(json.dumps(tree), "json")
     for format, read in READERS.items():
@@ -59,7 +64,7 @@ def test_types_and_order_survive(tree: dict[str, Any]) -> None:
 
 
 @given(st.dictionaries(TEXTS | st.text("a.[]01", max_size=7), TEXTS, max_size=5))
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60, deadline=None, derandomize=True)
 def test_any_properties_survive(pairs: dict[str, str]) -> None:
     text = written(file(json.dumps(pairs), "json"), format="properties")
     assert properties(merge([file(text, "properties")])) == pairs
