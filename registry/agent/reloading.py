@@ -41,11 +41,11 @@ from registry.config.definition_bodies import transformed
 from registry.config.definition_rules import with_minimums
 from registry.config.edits import edits
 from registry.config.error_collector import ErrorCollector, MissingOnHost
-from registry.config.files import FileFault, Unreadable
+from registry.config.files import ConfigSource, FileFault, Unreadable
+from registry.config.formats import FORMATS
 from registry.config.loading import (
     LoadedConfig,
     file_formats,
-    plugin_selection,
 )
 from registry.config.log_levels import level_of
 from registry.config.protections import Protections
@@ -62,6 +62,7 @@ from registry.errors import ConfigError, RegistryError, Rejected
 from registry.plugins.collection import FORMATS_HOOK
 from registry.plugins.discovery import in_directories
 from registry.plugins.lifecycle import Lifecycle
+from registry.plugins.settings import PluginSelection
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.values.catalog import fold
 from registry.values.definitions import ServiceDefinition
@@ -316,9 +317,9 @@ class Reloader:
 
     def validate_files(self) -> None:
         """Raise `ConfigError` if the files or the host would fail a start. It changes nothing."""
-        has_new_plugins = self._has_new_plugins()
+        selection = FileSelection(self._flags, self._plugins, known=self._known(after_edit=False))
+        has_new_plugins = self._has_new_plugins(selection.plugin_selection())
         try:
-            selection = FileSelection(self._flags, self._plugins)
             settings = selection.settings()
             config = settings.config
             selection.definitions(settings, self._validator(config))
@@ -329,9 +330,8 @@ class Reloader:
             if not (has_new_plugins and all(map(_may_need_plugin, error.errors))):
                 raise
 
-    def _has_new_plugins(self) -> bool:
+    def _has_new_plugins(self, wanted: PluginSelection) -> bool:
         """Whether a start would load further plugins from directories. Raises `ConfigError`."""
-        wanted = plugin_selection(self._flags, file_formats(self._plugins))
         found = in_directories([*map(Path, self._flags.plugin_dirs), *wanted.directories()])
         return any(wanted.wants(it.name) and not self._plugins.has(it.name) for it in found)
 
@@ -356,13 +356,13 @@ class Reloader:
         If they are not, the result has the old settings with the definitions of the good files.
         """
         before = self._plugins.settings
-        files = await asyncio.to_thread(self._select)
+        files = await asyncio.to_thread(self._select, after_edit)
         try:
             # After an edit of definitions only, the other keys are not validated again.
             settings = self.loaded
             if not (after_edit and await asyncio.to_thread(files.has_settings_of, settings)):
-                await asyncio.to_thread(self._enable_plugins)
-                files = await asyncio.to_thread(self._select)
+                if await asyncio.to_thread(self._enable_plugins, files):
+                    files = await asyncio.to_thread(self._select)
                 settings = await asyncio.to_thread(files.settings, self._protections())
                 if after_edit:
                     validate_automatic_reload(self._facade.config, settings.config)
@@ -376,8 +376,21 @@ class Reloader:
             validator = self._validator(self._facade.config)
             return await asyncio.to_thread(files.definitions, self.loaded, validator, error), False
 
-    def _select(self) -> FileSelection:
-        return FileSelection(self._flags, self._plugins, self.loaded.files)
+    def _select(self, after_edit: bool = False) -> FileSelection:
+        known = self._known(after_edit=after_edit)
+        return FileSelection(self._flags, self._plugins, self.loaded.files, known)
+
+    def _known(self, *, after_edit: bool) -> Mapping[str, ConfigSource]:
+        """Return the files that need no parsing while their texts are the same.
+
+        A plugin's parser may depend on more than the text, so only an automatic reload skips it.
+        """
+        versions = self.loaded.files.versions
+        if after_edit:
+            return versions
+        if format := self._flags.config_format:
+            return versions if f".{format}" in FORMATS else {}
+        return {name: it for name, it in versions.items() if name.lower().endswith((*FORMATS,))}
 
     def _validator(self, config: AgentConfig) -> DefinitionValidator:
         # Copy the records first, because `validate_files` calls this outside the event loop.
@@ -392,10 +405,11 @@ class Reloader:
             self.loaded.watches,
         )
 
-    def _enable_plugins(self) -> None:
+    def _enable_plugins(self, files: FileSelection) -> bool:
+        """Return whether plugins have got settings, so that the files must be read again."""
         # Enable the plugins whose required settings have just been added. The files may
         # contain keys that only these plugins know. File formats need their new settings now too.
-        selection = plugin_selection(self._flags, file_formats(self._plugins))
+        selection = files.plugin_selection()
         active = self._plugins.settings
         formats = {each.name for each in self._plugins.readers_of_settings(FORMATS_HOOK)}
         kept = active.keys() - formats
@@ -403,6 +417,8 @@ class Reloader:
             judged = self._plugins.validated_settings(selection.settings)
             if new := {name: each for name, each in judged.items() if name not in kept}:
                 self._plugins.configure(active | new)
+                return True
+        return False
 
     def _needing_restart(self) -> tuple[str, ...]:
         """Return all changes since the start that need a restart."""

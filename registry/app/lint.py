@@ -47,6 +47,10 @@ class Linter:
 
     def __init__(self, plugins: Plugins, services: Sequence[ServiceDefinition]) -> None:
         self._types = plugins.check_types()
+        self._fields = {
+            kind.key: {kind.key, *(field.name for field in syntax_of(kind).fields)}
+            for kind in self._types
+        }
         self._handlers = [kind.key for kind in plugins.watch_handlers()]
         self._ids = {service.id or service.name for service in services}
         self._id_by_name = {service.name: service.id for service in services}
@@ -109,10 +113,7 @@ class Linter:
 
     def _unused_keys(self, check: CheckDefinition, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         """Yield the keys that belong to another type of check than the one that will run."""
-        fields = {
-            kind.key: {kind.key, *(field.name for field in syntax_of(kind).fields)}
-            for kind in self._types
-        }
+        fields = self._fields
         key = check_key(check)
         unused = set[str]().union(*fields.values()) - fields.get(key, set())
         if "interval" not in schedules(check):

@@ -29,9 +29,10 @@ from registry.config.loading import (
     PACKAGES,
     Examination,
     LoadedConfig,
-    examine_flags,
+    examine_sources,
     file_formats,
     located,
+    read_sources,
 )
 from registry.config.protections import lost_protections, protections_error
 from registry.config.validation_report import Finding, Verdict, of_warning
@@ -84,7 +85,9 @@ def validate_paths(
             empty = _empty_files(read)
             if _is_only_a_part(flags, read, rejected):
                 flags = replace(flags, values=_REST)
-            examination = examine_flags(flags, plugins)
+            errors = ErrorCollector()
+            sources = read_sources(flags, formats, errors, {each.name: each for each in read})
+            examination = examine_sources(flags, sources, errors, plugins)
             unclear = take_unclear_that_ran(examination.errors, read, last_good)
             _add_start_errors(examination, plugins)
             unprotected = _examine_protections(examination, _omits_files(flags, read, last_good))

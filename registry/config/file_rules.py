@@ -16,6 +16,7 @@ from registry.values.text.hcl import validate_clear
 BYTES_MAX: Final = 8 << 20
 VALUES_MAX: Final = 500_000
 DEPTH_MAX: Final = 64
+KEYS_MAX: Final = 10_000  # in one object
 #: Each error costs a search for a similar name, so the rest of such a file is not examined.
 ERRORS_MAX: Final = 100
 
@@ -63,6 +64,8 @@ def parse(path: Path, text: str, load: Load) -> Mapping[str, Any]:
     for depth, container in _containers(mapping):
         if depth > DEPTH_MAX:
             raise ConfigError(f"the file is nested deeper than {DEPTH_MAX}", file=str(path))
+        if isinstance(container, Mapping) and len(container) > KEYS_MAX:
+            raise ConfigError(f"an object has over {KEYS_MAX} keys; {_TOO_LARGE}", file=str(path))
         if (count := count + len(container)) > VALUES_MAX:
             raise ConfigError(_TOO_MANY, file=str(path))
     return mapping

@@ -5,7 +5,8 @@ import hashlib
 import stat
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from types import MappingProxyType
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
 from registry.errors import ConfigError, closest_name, escape_bytes
+from registry.hooks import CheckType
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.suffixes import format_suffix
 
@@ -55,6 +57,13 @@ class ConfigSource(msgspec.Struct, frozen=True):
     is_partial: bool = False
     #: Stands for the text of a stored version with settings. "" if it was stored without one.
     stored_digest: str = ""
+    #: Whether reading found no error, so that it need not be repeated for the same text.
+    is_clean: bool = False
+    #: What was found out about this text before, so that an edit costs only the edited file.
+    lines: dict[str, int | None] = msgspec.field(default_factory=dict)
+    services: dict[str, tuple[list[CheckType], ServiceDefinition]] = msgspec.field(
+        default_factory=dict
+    )
 
     @property
     def digest(self) -> str:
@@ -63,7 +72,9 @@ class ConfigSource(msgspec.Struct, frozen=True):
 
     def locate(self, path: str) -> str:
         """Return `file:line` of the key at `path`, or only the file if the line is unknown."""
-        line = line_of(self.text, path) if self.text else None
+        if self.text and path not in self.lines:
+            self.lines[path] = line_of(self.text, path)
+        line = self.lines.get(path)
         return escape_bytes(f"{self.name}:{line}" if line else self.name)
 
     def written(self) -> dict[str, Any]:
@@ -76,6 +87,9 @@ class ConfigSource(msgspec.Struct, frozen=True):
             return error
         kind = type(error) if isinstance(error, InvalidKey) else InvalidKey
         return kind(error.field, error.reason, file=self.locate(error.field))
+
+
+NONE_KNOWN: Final[Mapping[str, ConfigSource]] = MappingProxyType({})
 
 
 class FileFault(msgspec.Struct, frozen=True):
@@ -149,16 +163,21 @@ def read_source(
 
 
 def read_paths(
-    paths: Sequence[str], config_format: str, formats: Mapping[str, Load], errors: ErrorCollector
+    paths: Sequence[str],
+    config_format: str,
+    formats: Mapping[str, Load],
+    errors: ErrorCollector,
+    known: Mapping[str, ConfigSource] = NONE_KNOWN,
 ) -> Iterator[ConfigSource]:
     """Read files and directories in the given order; the files of a directory by name.
 
     `formats` maps file suffixes to readers. `config_format` ("json", "hcl" or the suffix of a
     plugin) replaces the suffix of every file. An empty or unreadable path gives a `placeholder`.
+    A file is not parsed again if `known` has it under its name, with the same text.
     """
     if config_format and f".{config_format}" not in formats:
-        known = ", ".join(sorted(suffix.lstrip(".") for suffix in formats))
-        reason = f"unknown format {config_format!r}; known: {known}"
+        names = ", ".join(sorted(suffix.lstrip(".") for suffix in formats))
+        reason = f"unknown format {config_format!r}; known: {names}"
         raise ConfigError(reason, field="config-format")
     for given in paths:
         try:
@@ -169,20 +188,28 @@ def read_paths(
             continue
         for path in files:
             load = formats[f".{config_format}" if config_format else format_suffix(path)]
-            yield _read_file(path, load, errors)
+            yield _read_file(path, load, errors, known.get(str(path)))
 
 
-def _read_file(path: Path, load: Load, errors: ErrorCollector) -> ConfigSource:
-    source = placeholder(str(path), Content.UNREADABLE)
-    with errors.collect(Unreadable.from_error):
+def _read_file(
+    path: Path, load: Load, errors: ErrorCollector, known: ConfigSource | None
+) -> ConfigSource:
+    text = ""
+    before = len(errors.found)
+    try:
         text = _read_text(path)
-        source = placeholder(str(path), Content.UNREADABLE if text.strip() else Content.EMPTY, text)
+        if known and known.is_clean and known.text == text:
+            return replace(known, is_last_good=False)
         mapping = parse(path, text, load) if text else {}
-        if source.content is not Content.EMPTY:
-            with errors.collect():
-                validate_meaning(path, text, load, mapping)
-            source = replace(read_source(str(path), text, mapping, errors), is_file=True)
-    return source
+    except ConfigError as error:
+        errors.found += map(Unreadable.from_error, error.errors)
+        return placeholder(str(path), Content.EMPTY if text.isspace() else Content.UNREADABLE, text)
+    if not text.strip():
+        return placeholder(str(path), Content.EMPTY, text)
+    with errors.collect():
+        validate_meaning(path, text, load, mapping)
+    source = read_source(str(path), text, mapping, errors)
+    return replace(source, is_file=True, is_clean=len(errors.found) == before)
 
 
 def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
@@ -211,7 +238,7 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
 
 def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Path]:
     """Yield files by name, also broken links and other entries whose reading raises an error."""
-    for path in sorted(directory.iterdir()):
+    for path in sorted(directory.iterdir(), key=str):
         if path.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
             continue
         if suffixes is not None and format_suffix(path) not in suffixes:

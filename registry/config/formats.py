@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 from registry.errors import ConfigError, HclError
 from registry.values.text.hcl import HclReader, parse_integer, without_surrogates
+from registry.values.text.json_lines import JsonLines
 from registry.values.text.json_syntax import explained
 
 Load = Callable[[Path, str], Mapping[str, Any]]
@@ -88,20 +89,23 @@ def line_of(text: str, path: str) -> int | None:
     must have accepted `text`.
     """
     lines = _lines_of(text)
-    wanted = path.casefold() if lines else ""
+    wanted = path.casefold()
     while wanted:
         # A block that appears once has an index in the path, but none in the text.
         for spelling in (wanted, wanted.replace("[0]", "")):
-            if spelling in lines:
-                return lines[spelling]
+            if line := lines.get(spelling):
+                return line
         # Try the parent key next: "a.b[1]" becomes "a.b", and then "a".
         wanted = wanted[: max(wanted.rfind("."), wanted.rfind("["), 0)]
     return None
 
 
 @lru_cache(maxsize=1)  # cached, because each definition in a file looks up its line
-def _lines_of(text: str) -> dict[str, int]:
+def _lines_of(text: str) -> dict[str, int] | JsonLines:
     """Return the line of each key, by path; empty if the text cannot be parsed."""
+    if text.lstrip(" \t\r\n").startswith("{"):
+        with suppress(ValueError, IndexError, RecursionError):  # then it is HCL
+            return JsonLines(text)
     try:
         reader = HclReader(text, finds_lines=True)
         reader.read()
@@ -112,12 +116,20 @@ def _lines_of(text: str) -> dict[str, int]:
 
 def repeated_keys(text: str) -> list[tuple[str, int]]:
     """Return the path and line of each key in JSON or HCL that replaces an earlier one."""
+    with suppress(ValueError, RecursionError):
+        json.loads(text or "{}", object_pairs_hook=_refuse_repeats)
+        return []
     try:
         reader = HclReader(text, finds_lines=True)
         reader.read()
     except HclError:
         return []
     return reader.replaced
+
+
+def _refuse_repeats(pairs: list[tuple[str, Any]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        raise ValueError("a name is repeated")
 
 
 def _no_constant(name: str) -> NoReturn:

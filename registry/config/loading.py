@@ -35,6 +35,7 @@ from registry.config.encryption import override_warning
 from registry.config.error_collector import ErrorCollector, InvalidKey, MissingOnHost, ScriptsOff
 from registry.config.file_rules import ERRORS_MAX, parse_new
 from registry.config.files import (
+    NONE_KNOWN,
     AppliedFiles,
     ConfigSource,
     Content,
@@ -207,7 +208,11 @@ def examine_sources(
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )
-    written_by = {each.name: protection_keys(_merged_values([each])) for each in sources}
+    written_by = {
+        each.name: protection_keys(_merged_values([each]))
+        for each in sources
+        if each.decoded.values
+    }
     warnings += overruled_warnings(written_by)
     loaded = LoadedConfig(
         config=replace(config, plugin_dirs=flags.plugin_dirs),
@@ -292,8 +297,13 @@ def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -
     """
     if flags.config_format and f".{flags.config_format}" not in formats:
         flags = replace(flags, paths=(), config_format="")
+    return selection_in(read_sources(flags, formats, ErrorCollector()))
+
+
+def selection_in(sources: Sequence[ConfigSource]) -> PluginSelection:
+    """Return the plugins that these sources select."""
     section: dict[str, Any] = {}
-    for source in read_sources(flags, formats, ErrorCollector()):
+    for source in sources:
         section = merged(section, source.decoded.values.get("plugins", {}))
     return overlaid(PluginSelection(), section)
 
@@ -320,20 +330,26 @@ def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
 
 
 def read_sources(
-    flags: AgentFlags, formats: Mapping[str, Load], errors: ErrorCollector
+    flags: AgentFlags,
+    formats: Mapping[str, Load],
+    errors: ErrorCollector,
+    known: Mapping[str, ConfigSource] = NONE_KNOWN,
 ) -> list[ConfigSource]:
-    """Return all sources. Later ones win."""
-    given = list(_given_sources(flags, formats, errors))
+    """Return all sources. Later ones win. See `read_paths` for `known`."""
+    given = list(_given_sources(flags, formats, errors, known))
     received = auto_config.received_settings(given, errors)
     return [received, *given] if received else given
 
 
 def _given_sources(
-    flags: AgentFlags, formats: Mapping[str, Load], errors: ErrorCollector
+    flags: AgentFlags,
+    formats: Mapping[str, Load],
+    errors: ErrorCollector,
+    known: Mapping[str, ConfigSource],
 ) -> Iterator[ConfigSource]:
     if flags.dev:
         yield _dev_source()
-    yield from read_paths(flags.paths, flags.config_format, formats, errors)
+    yield from read_paths(flags.paths, flags.config_format, formats, errors, known)
     for fragment in flags.fragments:
         with errors.collect(Unreadable.from_error):
             yield read_source(_HCL, fragment, parse_new(Path(_HCL), fragment, load_hcl), errors)
@@ -348,7 +364,7 @@ def _dev_source() -> ConfigSource:
 
 def _merged_values(sources: Sequence[ConfigSource]) -> dict[str, Any]:
     values: dict[str, Any] = {}
-    for source in sources:
+    for source in (each for each in sources if each.decoded.values):
         values = merged(values, with_new_names(source.decoded.values))
     return values
 
@@ -479,8 +495,11 @@ class _Definitions:
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         types = self._types_for(mapping)
-        given = read_service(mapping, source="file", where=where, check_types=types)
-        validate_service(given)
+        read_with, given = source.services.get(where, (None, None))
+        if given is None or read_with != types:
+            given = read_service(mapping, source="file", where=where, check_types=types)
+            validate_service(given)
+            source.services[where] = types, given
         service = transformed_now(self._transforms, given, "file", types)
         service_id = service.id or service.name
         place = source.locate(where)

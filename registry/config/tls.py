@@ -4,6 +4,7 @@ Each function reads the current files, and raises `InvalidKey` that names an unu
 has no certificate if none is configured.
 """
 
+import codecs
 import re
 import ssl
 from collections.abc import Iterator, Sequence
@@ -207,7 +208,9 @@ def _openssl_name(suite: str) -> str:
 def _validate_readable(key: str, name: str) -> None:
     try:
         if name:
-            Path(name).open("rb").close()
+            with Path(name).open("rb") as file:
+                if file.read(2) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
+                    raise _key_error(key, f"OpenSSL cannot read UTF-16; save {name} as UTF-8")
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise _key_error(key, f"cannot read {name}: {reason.lower()}") from error

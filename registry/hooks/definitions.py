@@ -27,6 +27,7 @@ class DefinitionSource(msgspec.Struct, frozen=True, kw_only=True):
     `registry.errors.ConfigError("line 3: no port", file=str(path))`. Any exception makes that file
     faulty, like a JSON file with a syntax error. So does a call that takes more than 10 seconds.
     The next file then gets half a second, and a file is not read again while its call still hangs.
+    After an edit, the agent parses only the files that have changed; `registry reload` parses all.
 
     An agent skips files whose suffix it does not know. So list the plugin in `plugins.require`.
     """

@@ -144,6 +144,8 @@ def warning_of_unclear(error: ConfigError) -> Finding:
 
 
 def _version(current: ConfigSource, text: str | None, load: Load | None) -> ConfigSource:
+    if current.is_clean and current.text == text:
+        return current
     if text is not None and load is not None:
         errors = ErrorCollector()
         with suppress(ConfigError):

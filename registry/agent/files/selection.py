@@ -20,7 +20,14 @@ from registry.agent.files.problems import DefinitionValidator, Problem, lost_che
 from registry.agent.files.protections import stored_protections
 from registry.agent.files.rewrites import returns_soon
 from registry.config.error_collector import ErrorCollector
-from registry.config.files import AppliedFiles, ConfigSource, Content, FileFault, placeholder
+from registry.config.files import (
+    NONE_KNOWN,
+    AppliedFiles,
+    ConfigSource,
+    Content,
+    FileFault,
+    placeholder,
+)
 from registry.config.flags import AgentFlags
 from registry.config.loading import (
     LoadedConfig,
@@ -29,12 +36,14 @@ from registry.config.loading import (
     has_same_settings,
     read_definitions,
     read_sources,
+    selection_in,
 )
 from registry.config.protections import Protections, lost_protections, protections_error
 from registry.config.reload_plan import TurnsOffTls
 from registry.config.validation_report import file_and_line, of_warning
 from registry.errors import ConfigError, escape_bytes
 from registry.plugins import Plugins
+from registry.plugins.settings import PluginSelection
 
 #: An emptied file of definitions counts as half written for this long, and then as deleted.
 HALF_WRITTEN_S = 30.0
@@ -60,11 +69,16 @@ class FileSelection:
     """One reading of the files. Call `settings`, configure the plugins, then call `definitions`.
 
     `before` is the state of a running agent. Without it, the last good versions come from the data
-    directory, as for a start. All methods block, and none changes the agent.
+    directory, as for a start. The files in `known` are parsed only if their texts have changed.
+    All methods block, and none changes the agent.
     """
 
     def __init__(
-        self, flags: AgentFlags, plugins: Plugins, before: AppliedFiles | None = None
+        self,
+        flags: AgentFlags,
+        plugins: Plugins,
+        before: AppliedFiles | None = None,
+        known: Mapping[str, ConfigSource] = NONE_KNOWN,
     ) -> None:
         self._flags = flags
         self._plugins = plugins
@@ -72,7 +86,7 @@ class FileSelection:
         for _ in range(_READINGS_MAX):
             read_at_s = time.time()
             errors = ErrorCollector()
-            sources = read_sources(flags, formats, errors)
+            sources = read_sources(flags, formats, errors, known)
             missing = (before.versions.keys() if before else set()) - {it.name for it in sources}
             if not returns_soon(missing, read_at_s):
                 break
@@ -92,6 +106,9 @@ class FileSelection:
         if not self.is_strict:
             self._note_empty_files(before.half_written if before else {})
         self._errors += lost.values()
+
+    def plugin_selection(self) -> PluginSelection:
+        return selection_in(self._sources)
 
     def has_settings_of(self, loaded: LoadedConfig) -> bool:
         """Whether the files have the same settings as `loaded`, so that `settings` is needless."""
@@ -205,7 +222,7 @@ class FileSelection:
                     valid.definitions[kind].append((where, mapping))
                 elif kind == "checks":  # without it, its service would count as healthy
                     valid.definitions[kind].append((where, _critical(mapping, version, where)))
-        return replace(version, decoded=valid, is_partial=True)
+        return replace(version, decoded=valid, is_partial=True, is_clean=False)
 
     def _versions(self, errors: Iterable[ConfigError]) -> Iterator[ConfigSource]:
         """Yield the sources, with the last good version in place of each faulty file."""

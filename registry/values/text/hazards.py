@@ -73,9 +73,16 @@ def validate_names(text: str, names: Iterable[str]) -> None:
 
 
 def invisible_hint(text: str, line: int) -> str:
-    """Return an addition to a syntax error if its line (from 1) has an invisible character."""
-    found = _INVISIBLE.search("".join(text.split("\n", line)[line - 1 : line]))
-    return f"; the line has {_invisible(found[0])}" if found else ""
+    """Return an addition to a syntax error in this line (from 1) about an invisible character.
+
+    The line before counts too, because a parser of YAML fails only in the next line.
+    """
+    lines = text.split("\n", line)
+    for number in range(min(line, len(lines)), max(line - 2, 0), -1):
+        if found := _INVISIBLE.search(lines[number - 1]):
+            place = "the line" if number == line else f"line {number}"
+            return f"; {place} has {_invisible(found[0])}"
+    return ""
 
 
 def _invisible(character: str) -> str:

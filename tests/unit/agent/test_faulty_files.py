@@ -5,6 +5,8 @@ import itertools
 import json
 import os
 import random
+import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,10 +14,12 @@ from typing import Any
 
 import msgspec
 import pytest
+import watchfiles
 
-from registry.agent.files import selection
+from registry.agent.files import rewrites, selection
 from registry.agent.files.last_good import LAST_GOOD_FILE
 from registry.app.validation import validate_paths
+from registry.config import files, formats, loading
 from registry.errors import ConfigError
 from registry.runtime.checksummed_files import checksum
 from registry.testing.in_process import agent_in_process
@@ -564,3 +568,49 @@ async def test_an_unclear_file_that_has_run_loads_until_it_is_edited(host: Host,
             assert (await agent.ok("GET agent/services"))["web"]["Meta"] == {"a": "d"}
     else:
         await host.assert_no_start("old.hcl:1: this backslash")
+
+
+async def test_the_work_of_a_reload_grows_with_the_edited_files(host, monkeypatch):
+    calls = Counter[str]()
+
+    def count(module: Any, name: str) -> None:
+        function = getattr(module, name)
+
+        def counted(*arguments, **keywords):
+            calls[name] += 1
+            return function(*arguments, **keywords)
+
+        monkeypatch.setattr(module, name, counted)
+
+    for number in range(20):
+        host.define(f"web-{number}")
+    async with host.agent("-dev", auto_reload_config=False) as agent:
+        for module, name in (files, "_read_text"), (files, "parse"), (loading, "read_service"):
+            count(module, name)
+        count(formats, "HclReader")
+        host.define("web-7", 2)
+        await agent.ok(RELOAD)
+        assert (await ports(agent))["web-7"] == 2
+        # One more file has the settings of the test's agent.
+        assert calls == {"_read_text": 21, "parse": 1, "read_service": 1}
+        validate_paths([host.files])
+        assert "HclReader" not in calls
+
+
+@pytest.mark.parametrize("has_notifications", [True, False])
+def test_the_wait_for_a_deleted_file_sees_it_return(tmp_path, monkeypatch, has_notifications):
+    path = tmp_path / "web.json"
+    watch = watchfiles.watch
+
+    def watch_a_checkout(*arguments, **keywords):
+        path.write_text("{}")
+        if not has_notifications:
+            raise OSError("inotify limit")
+        return watch(*arguments, **keywords)
+
+    pauses = []
+    monkeypatch.setattr(watchfiles, "watch", watch_a_checkout)
+    monkeypatch.setattr(rewrites, "QUIET_S", 3600)
+    monkeypatch.setattr(rewrites, "sleep", pauses.append)
+    assert rewrites.returns_soon([str(path)], time.time())
+    assert len(pauses) == (0 if has_notifications else 1)

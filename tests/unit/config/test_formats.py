@@ -1,5 +1,6 @@
 """JSON and HCL files: their content, and the position of errors."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from hypothesis import strategies as st
 
 from registry.config.formats import line_of, load_hcl, load_json
 from registry.errors import ConfigError
+from registry.values.text.hcl import HclReader
 
 HERE = Path("f")
 
@@ -167,3 +169,13 @@ def test_any_text_is_read_or_rejected(text: str) -> None:
         except ConfigError as error:
             assert "\n" not in str(error), error  # noqa: PT017 - both outcomes are right
     assert (line_of(text, "a.b") or 1) <= text.count("\n") + 1
+
+
+@pytest.mark.parametrize("indent", [None, 0, 2])
+def test_json_has_the_lines_that_the_parser_of_hcl_finds(indent: int | None) -> None:
+    checks = [{"ttl": "1s", "Notes": '{"a":\n]'}, {}]
+    tree = {"services": [{"meta": {"a.b": "é"}, "checks": checks}, {"tags": [[], 1]}], "x": None}
+    text = "\n" + json.dumps(tree, indent=indent)
+    reader = HclReader(text, finds_lines=True)
+    reader.read()
+    assert {path: line_of(text, path) for path in reader.lines} == reader.lines

@@ -46,6 +46,19 @@ def test_a_certificate_may_have_any_remark(tmp_path):
         trusting_context(ca_pem="ü")  # must not trust the system's authorities
 
 
+@pytest.mark.parametrize("key", ["ca_file", "cert_file", "key_file"])
+def test_the_agent_reads_pem_files_with_a_mark_or_a_remark(tmp_path, key):
+    settings = FileAuthority(tmp_path).issue()
+    (tmp_path / "a.json").write_text(json.dumps(settings))
+    content = (path := Path(settings[key])).read_bytes()
+    for start in (b"\xef\xbb\xbf", "# Zürich\n".encode(), b"# Z\xfcrich\n"):
+        path.write_bytes(start + content.replace(b"\n", b"\r\n"))
+        assert load(tmp_path).config.tls.https.cert_file == settings["cert_file"]
+    path.write_text(content.decode(), "utf-16")
+    with pytest.raises(ConfigError, match=f"{key}: OpenSSL cannot read UTF-16"):
+        load(tmp_path)
+
+
 def test_a_passphrase_is_not_blamed_on_the_certificate(tmp_path):
     settings = FileAuthority(tmp_path).issue()
     path = Path(settings["key_file"])
@@ -69,6 +82,9 @@ def test_a_passphrase_is_not_blamed_on_the_certificate(tmp_path):
         ("a.json", b"\0GITCRYPT\0\xf3", ":1: .*git-crypt"),
         pytest.param("a.json", " " * (9 << 20), ": the file has over 8 MiB", id="large"),
         pytest.param("a.hcl", f"a = [{'1,' * 500_001}]", ": .*over 500000 values", id="many"),
+        pytest.param(
+            "a.json", json.dumps(dict.fromkeys(range(10_001))), ": .*10000 keys", id="wide"
+        ),
         pytest.param("a.json", '{"a":' * 99 + "1" + "}" * 99, ": .*deeper than 64", id="deep"),
     ],
 )

@@ -41,6 +41,7 @@ async def test_files_that_hang_hold_up_no_other_file(monkeypatch: pytest.MonkeyP
 
         for number in range(5):
             agent.agent.write_config(f"{number}.mine", {"service": {"name": f"hangs-{number}"}})
+        assert "4.mine: plugin mine failed" in (await agent.send("PUT agent/reload")).text
         assert "4.mine: plugin mine still hangs" in (await agent.send("PUT agent/reload")).text
         assert "took longer than 0.5 s" in str(agent.agent.report("mine")["Errors"])
 

@@ -56,7 +56,7 @@ def _folder(owner: str, names: list[str], profiles: set[str]) -> Iterator[Place]
     by_stem: dict[str, str] = {}
     others = []
     # Parse INI files only beside a default.ini, so that php.ini does not become the profile "php".
-    has_ini_values = f"{DEFAULT}.ini" in names
+    has_ini_values = f"{DEFAULT}.ini" in map(str.lower, names)
     for name in names:
         path = f"{owner}/{name}"
         stem = stem_of(name)

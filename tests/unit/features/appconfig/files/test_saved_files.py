@@ -77,6 +77,7 @@ def test_the_encoding_of_the_manifest_is_not_for_formats_that_demand_unicode():
         ("prod.env", "URLS=\nhttps://a", "expected NAME=value.*line 2"),
         ("prod.yaml", "db:\n\xa0\xa0host: a", "no-break space.*line 2"),
         ("prod.yaml", "db:\n  host:\xa0a", "no-break space.*line 2"),
+        ("prod.yaml", "a: 1\nb:\xa01\nc: 2", "line 2 has .*no-break space"),
         ("prod.yaml", "db:\n  -\xa0a", "no-break space.*line 2"),
         ("prod.yaml", "a: 1\npo\u200bol: 2", r"U\+200B.*line 2"),
         ("prod.json", '{"a": [{\n"pool\xa0": 2}]}', r"U\+00A0.*line 2"),
@@ -122,6 +123,10 @@ def test_a_file_that_only_looks_alike_is_read(name, content, expected):
     others = dict.fromkeys(("web/notes.txt", "web/default.conf", "web/php.ini.txt"), "x")
     found = release({f"web/{name}": content, **others})
     assert (found.tree.stopped_names, values(found, "web")) == ((), expected)
+
+
+def test_an_ini_file_counts_in_any_case_of_its_extension():
+    assert values(release({"web/default.INI": "a=1"}), "web") == {"a": "1"}
 
 
 def test_the_manifest_overrules_a_suspicion():
