@@ -1,7 +1,7 @@
 """`acl token ensure`: creates the ACL tokens listed in a file, unless they already exist.
 
 A restore replaces all tokens, so creating them once is not enough. The Helm chart runs this
-command, and `registry init -create-tokens` uses its functions.
+command, and `registry init -create-tokens` uses its functions and those of `changes.py`.
 
 The accessor of a token is derived from its name, so the command recognizes its tokens without
 storing anything. If the former token still has that accessor, the accessor of the new token is
@@ -19,13 +19,30 @@ import msgspec
 
 from registry.api_objects.keys import TokensInUse
 from registry.characters import fold
+from registry.cli.acl.changes import (
+    ANSWER_S,
+    Change,
+    find_policies,
+    policy_change,
+    token_change,
+    token_deletion,
+)
 from registry.cli.acl.objects import Fields, read_text
-from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
+from registry.cli.command import (
+    FORMAT,
+    CommandError,
+    Invocation,
+    UsageError,
+    command,
+    duration_flag,
+    fails_as,
+)
 from registry.cli.json_input import parse_json
-from registry.cli.output import say_now, warn
+from registry.cli.output import print_json, say_now, warn
 from registry.cli.responses import decode
 from registry.client import AgentUnreachable, ApiError, Client, token_of
 from registry.errors import RegistryError
+from registry.values.acl import HIDDEN
 from registry.values.text.durations import SECOND
 from registry.values.text.goflags import switch
 from registry.values.text.uuids import strict_uuid_error
@@ -36,7 +53,6 @@ _PAUSE_S = 0.25
 _WATCH_PAUSE_S = 2.0
 #: With -watch: the wait of each blocking read, after which the secret files are read again.
 _REREAD_S = 10
-_ANSWER_S = 30.0
 #: Accessor IDs are derived from this UUID and the token's name. Never change it, or the command
 #: would no longer recognize the tokens that it has created.
 _ACCESSOR_NAMESPACE = uuid.UUID("6d1c0b0e-52f4-4c7b-9a35-e8b7f3a94d21")
@@ -56,6 +72,8 @@ class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fie
     duration_flag("wait", "How long to wait for a leader; default 1m.", 60),
     duration_flag("grace", "Keep a former token while agents use it, for at most this long.", 0),
     switch("watch", "Keep running, and repeat when tokens or secrets change, as after a restore."),
+    switch("dry-run", "Only show what would change."),
+    FORMAT,
 )
 def ensure(call: Invocation) -> None:
     """Keeps one token for each name in FILE. It can run any number of times.
@@ -67,6 +85,9 @@ def ensure(call: Invocation) -> None:
     the former secret. A token that you only delete is created again, with the same secret.
     """
     path = call.only_argument("FILE")
+    is_dry_run = call["dry-run"]
+    if call["watch"] and (is_dry_run or call.wants_json):
+        raise UsageError("-watch takes neither -dry-run nor -format=json")
     content = parse_json(read_text(f"@{path}", "Error!"), f"{path}:")
     try:
         declared = msgspec.convert(content, list[_Declared])
@@ -75,17 +96,33 @@ def ensure(call: Invocation) -> None:
             f"{path}: write a list of objects that have only Name, Rules and SecretFile. "
             "Each is a string, and a Name has letters, digits, - and _"
         ) from error
-    if len({each.name for each in declared}) < len(declared):
+    if len({fold(each.name) for each in declared}) < len(declared):
         raise CommandError(f"{path}: two tokens have the same Name")
     grace_s = call["grace"] / SECOND
     if call["watch"]:
         _watch(call.client, declared, grace_s)
-    kept = with_leader(
-        [call.client],
-        call["wait"] / SECOND,
-        lambda client: _ensure_all(client, declared, tokens_by_secret(client), grace_s),
-    )
-    print(f"The tokens exist: {', '.join(each.name for each in declared)}")
+    changes: list[Change] = []  # of all attempts
+
+    def attempt(client: Client) -> list[str]:
+        planned, kept = _plan(client, declared, tokens_by_secret(client), grace_s)
+        for change in planned:
+            if not is_dry_run:
+                change.send(client)
+            changes.append(change)
+            if not call.wants_json:
+                change.say(is_dry_run=is_dry_run)
+        return kept
+
+    kept = with_leader([call.client], call["wait"] / SECOND, attempt)
+    names = [each.name for each in declared]
+    if call.wants_json:
+        listed = [each.to_json() for each in changes]
+        print_json({"DryRun": is_dry_run, "Changes": listed, "Tokens": names, "FormerKept": kept})
+        return
+    if is_dry_run and changes:
+        print("Nothing was changed, because of -dry-run.")
+    else:
+        print(f"The tokens exist: {', '.join(names)}")
     if kept:
         print(f"{_KEPT}: {', '.join(kept)}. Restart or reload the agents, and repeat this command.")
 
@@ -101,8 +138,10 @@ def _watch(client: Client, declared: Sequence[_Declared], grace_s: float) -> NoR
         try:
             client = Client(client.settings)  # a new client reads the token file again
             waiting = {"index": index, "wait": f"{_REREAD_S}s"}
-            answer = client.get("/v1/acl/tokens", waiting, timeout=_REREAD_S + _ANSWER_S)
-            kept = _ensure_all(client, declared, _by_secret(answer.json()), grace_s)
+            answer = client.get("/v1/acl/tokens", waiting, timeout=_REREAD_S + ANSWER_S)
+            changes, kept = _plan(client, declared, _by_secret(answer.json()), grace_s)
+            for change in changes:
+                change.make(client)
             index = 0 if kept else answer.index  # an agent's restart does not end a blocking read
             outcome = f"{_KEPT}: {', '.join(kept)}." if kept else "The tokens exist."
         except (RegistryError, CommandError) as error:
@@ -113,21 +152,22 @@ def _watch(client: Client, declared: Sequence[_Declared], grace_s: float) -> NoR
         time.sleep(_WATCH_PAUSE_S)
 
 
-def _ensure_all(
+def _plan(
     client: Client, declared: Sequence[_Declared], existing: Mapping[str, Fields], grace_s: float
-) -> list[str]:
-    """Create or replace the tokens, and return the names of the former tokens that still exist.
+) -> tuple[list[Change], list[str]]:
+    """Return the writes in their order, and the names of the former tokens that stay.
 
-    An unusable secret or name raises `CommandError` before any write.
+    Raises `CommandError` for an unusable secret or name.
     """
+    if HIDDEN in existing:
+        raise CommandError('The token needs acl = "write", to compare the secrets of the tokens')
     wanted = _read_secrets(declared)
     outdated = _outdated_tokens(wanted, existing)
     if own := outdated.get(token_of(client.settings)):
         raise CommandError(
             f'The token "{own["Description"]}" cannot replace itself. Use another token for this'
         )
-    for each in _with_other_rules(client, declared):
-        ensure_policy(client, each.name, each.rules, _DESCRIPTION)
+    changes = _policy_changes(client, declared)
     in_grace = _in_grace(wanted, existing, grace_s)
     former = {
         secret: token
@@ -138,8 +178,7 @@ def _ensure_all(
     kept = dict(existing)
     for secret, token in outdated.items():
         if secret not in spared:
-            client.delete(f"/v1/acl/token/{token['AccessorID']}", timeout=_ANSWER_S)
-            say_now(f'Deleted the former token "{token["Description"]}".')
+            changes.append(token_deletion(token))
             del kept[secret]
     taken = {token["AccessorID"] for token in spared.values()}
     for secret, each in wanted.items():
@@ -150,24 +189,28 @@ def _ensure_all(
             "Description": each.name,
             "Policies": [{"Name": each.name}],
         }
-        ensure_token(client, token, kept)
-    return sorted({token["Description"] for token in spared.values()})
+        changes += filter(None, [token_change(token, kept)])
+    return changes, sorted({token["Description"] for token in spared.values()})
 
 
-def _with_other_rules(client: Client, declared: Sequence[_Declared]) -> list[_Declared]:
-    """Return the tokens whose policy must be written. Raises `CommandError` if one is not ours."""
-    changed = []
+def _policy_changes(client: Client, declared: Sequence[_Declared]) -> list[Change]:
+    """Return the writes of policies. Raises `CommandError` for one that must not happen."""
+    from registry.acl.rules import rules_error, unclear_rules_error  # imported here: it is slow
+
+    policies = find_policies(client, *(each.name for each in declared))
+    changes = []
     for each in declared:
-        found = find_policy(client, each.name)
-        if found.get("Rules") == each.rules:
-            continue
-        if found and found.get("Description") != _DESCRIPTION:
-            raise CommandError(
-                f"The policy {found['Name']} has other rules, and this command has not made it. "
-                "Choose another Name, or rename that policy"
-            )
-        changed.append(each)
-    return changed
+        found = policies[each.name]
+        if change := policy_change(found, each.name, each.rules, _DESCRIPTION):
+            if found and found.get("Description") != _DESCRIPTION:
+                raise CommandError(
+                    f"The policy {found['Name']} has other rules, and this command has not made "
+                    "it. Choose another Name, or rename that policy"
+                )
+            if error := rules_error(each.rules) or unclear_rules_error(each.rules):
+                raise CommandError(f"The Rules of {each.name} are invalid: {error}")
+            changes.append(change)
+    return changes
 
 
 def _in_grace(
@@ -188,7 +231,7 @@ def _used_by_agents(client: Client, tokens: Mapping[str, Fields]) -> Mapping[str
     """Return the tokens that a live agent uses, or all of them if the leader cannot tell."""
     if not tokens:
         return tokens
-    answer = client.get("/v1/internal/acl/agent-tokens", timeout=_ANSWER_S)
+    answer = client.get("/v1/internal/acl/agent-tokens", timeout=ANSWER_S)
     used = decode(answer.json(), TokensInUse)
     if not used.complete:
         return tokens
@@ -277,41 +320,8 @@ def with_leader[T](
 
 
 def tokens_by_secret(client: Client) -> dict[str, Fields]:
-    return _by_secret(client.get("/v1/acl/tokens", timeout=_ANSWER_S).json())
+    return _by_secret(client.get("/v1/acl/tokens", timeout=ANSWER_S).json())
 
 
 def _by_secret(tokens: Sequence[Fields]) -> dict[str, Fields]:
     return {token.get("SecretID", ""): token for token in tokens}
-
-
-def ensure_token(client: Client, token: Fields, existing: Mapping[str, Fields]) -> None:
-    """Create the token, or add its missing policies if a token with that secret exists."""
-    found = existing.get(token["SecretID"])
-    if found is None:
-        client.put("/v1/acl/token", json_body=token, timeout=_ANSWER_S)
-        say_now(f'Created the token "{token["Description"]}".')
-        return
-    linked = found.get("Policies") or []
-    names = {each["Name"] for each in linked}
-    if missing := [each for each in token.get("Policies", ()) if each["Name"] not in names]:
-        changed = found | {"Policies": linked + missing}
-        client.put(f"/v1/acl/token/{found['AccessorID']}", json_body=changed, timeout=_ANSWER_S)
-        say_now(f'Gave the token "{token["Description"]}" its policy.')
-
-
-def find_policy(client: Client, name: str) -> Fields:
-    """Return the policy with this name, or {} if there is none."""
-    # Look at the list first, because the agent logs an error for the read of a missing policy.
-    listed = client.get("/v1/acl/policies", timeout=_ANSWER_S).json()
-    if not any(fold(each["Name"]) == fold(name) for each in listed):
-        return {}
-    answer = client.get(f"/v1/acl/policy/name/{name}", accept=(200, 404), timeout=_ANSWER_S)
-    return answer.json() if answer.status == 200 else {}
-
-
-def ensure_policy(client: Client, name: str, rules: str, description: str) -> None:
-    found = find_policy(client, name)
-    if found.get("Rules") != rules:
-        path = f"/v1/acl/policy/{found['ID']}" if found else "/v1/acl/policy"
-        policy = {"Name": name, "Description": description, "Rules": rules}
-        client.put(path, json_body=policy, timeout=_ANSWER_S)

@@ -7,7 +7,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from registry.cli.acl.ensure import ensure_policy, with_leader
+from registry.cli.acl.changes import ensure_policy
+from registry.cli.acl.ensure import with_leader
 from registry.cli.command import (
     PROGRAM,
     CommandError,

@@ -3,12 +3,12 @@
 import time
 from collections.abc import Collection, Sequence
 
+from registry.cli.acl.changes import ANSWER_S
 from registry.cli.command import PROGRAM, CommandError
 from registry.cli.output import warn
 from registry.client import Client
 
 _PAUSE_S = 0.25
-_ANSWER_S = 30.0
 #: The values of `Status` in `/v1/agent/members`.
 _ALIVE, _LEAVING = 1, 2
 
@@ -37,10 +37,10 @@ def forget_members(server: Client, names: Sequence[str]) -> None:
     for name, runs in _members(server, names).items():
         if not runs:
             path = f"/v1/agent/force-leave/{name}"
-            server.put(path, {"prune": True}, timeout=_ANSWER_S)
+            server.put(path, {"prune": True}, timeout=ANSWER_S)
 
 
 def _members(server: Client, names: Collection[str]) -> dict[str, bool]:
     """Return whether the agent runs, for each of these names that is a member."""
-    members = server.get("/v1/agent/members", timeout=_ANSWER_S).json()
+    members = server.get("/v1/agent/members", timeout=ANSWER_S).json()
     return {it["Name"]: it["Status"] in (_ALIVE, _LEAVING) for it in members if it["Name"] in names}

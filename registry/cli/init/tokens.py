@@ -16,12 +16,12 @@ from collections.abc import Collection, Iterable, Mapping
 
 import msgspec
 
-from registry.cli.acl.ensure import ensure_policy, ensure_token, find_policy, tokens_by_secret
+from registry.cli.acl.changes import ensure_policy, find_policies, token_change, token_deletion
+from registry.cli.acl.ensure import tokens_by_secret
 from registry.cli.acl.objects import Fields
-from registry.cli.output import say_now, warn
+from registry.cli.output import warn
 from registry.client import Client
 
-_ANSWER_S = 30.0
 _RECORD = "registry-init-record"
 _DESCRIPTION = "Grants nothing. `registry init` does not create the tokens with these digests again"
 
@@ -57,7 +57,8 @@ def create_tokens(
             continue
         if digest(token) in deleted:
             warn(f"The deleted token of {name} exists again. Delete it, or add -revive={name}.")
-        ensure_token(server, token, existing)
+        if change := token_change(token, existing):
+            change.make(server)
         record.add(digest(token))
     ensure_policy(server, _RECORD, "".join(f"# {each}\n" for each in sorted(record)), _DESCRIPTION)
     current = [token for name, token in wanted.items() if name not in revoked]
@@ -80,12 +81,11 @@ def host_tokens(
 
 def delete_tokens(server: Client, tokens: Iterable[Fields]) -> None:
     for token in tokens:
-        server.delete(f"/v1/acl/token/{token['AccessorID']}", timeout=_ANSWER_S)
-        say_now(f'Deleted the former token "{token["Description"]}".')
+        token_deletion(token).make(server)
 
 
 def _read_record(server: Client) -> set[str]:
-    return set(find_policy(server, _RECORD).get("Rules", "").split()) - {"#"}
+    return set(find_policies(server, _RECORD)[_RECORD].get("Rules", "").split()) - {"#"}
 
 
 def _node_of(token: Fields) -> tuple[str, str] | None:

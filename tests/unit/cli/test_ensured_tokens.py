@@ -7,6 +7,7 @@ import sys
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -366,3 +367,45 @@ def test_only_a_policy_of_the_command_is_overwritten(cli, admin):
     assert ensure("hand-made", reads) == (1, writes)
     assert ensure("ensured", reads) == (0, reads)
     assert ensure("ensured", writes) == (0, writes)
+
+
+def test_wider_rules_are_shown_and_a_dry_run_changes_nothing(cli, admin):
+    declare("shown", "a", former := new_secret())
+    assert 'Would create the token "shown"' in cli(*ENSURE, "-dry-run", "tokens.json").out
+    assert former not in tokens_by_secret(admin)
+    cli(*ENSURE, "tokens.json")
+    declare("shown", "b", secret := new_secret())
+    old, new = (f'key "{key}" {{ policy = "read" }}' for key in "ab")
+    assert json.loads(cli(*ENSURE, "-dry-run", "-format=json", "tokens.json").out)["Changes"] == [
+        {"Kind": "policy", "Action": "change", "Name": "shown", "FormerRules": old, "Rules": new},
+        {"Kind": "token", "Action": "delete", "Name": "shown"},
+        {"Kind": "token", "Action": "create", "Name": "shown"},
+    ]
+    assert may_read(admin, former, "a")
+    assert f"  - {old}\n  + {new}\n" in cli(*ENSURE, "tokens.json").out
+    assert may_read(admin, secret, "b")
+    assert json.loads(cli(*ENSURE, "-format=json", "tokens.json").out)["Changes"] == []
+
+
+def test_a_dry_run_refuses_what_the_run_would(cli, admin):
+    declare("refused", 'a" b', new_secret())
+    done = cli(*ENSURE, "-dry-run", "tokens.json")
+    assert (done.status, done.out) == (1, "")
+    declare("refused", "a", new_secret())
+    admin.put("/v1/acl/policy", json_body={"Name": "acl-reader", "Rules": 'acl = "read"'})
+    reader = admin.put("/v1/acl/token", json_body={"Policies": [{"Name": "acl-reader"}]}).json()
+    done = cli(*ENSURE, "-dry-run", f"-token={reader['SecretID']}", "tokens.json")
+    assert (done.status, 'needs acl = "write"' in done.err) == (1, True)
+
+
+def test_policies_are_listed_once_and_read_once(cli, admin):
+    names = ["one", "two", "three"]
+    for name in names:
+        Path(name).write_text(new_secret())
+    for rules in "# first", "# second":
+        declared = [{"Name": name, "SecretFile": name, "Rules": rules} for name in names]
+        Path("tokens.json").write_text(json.dumps(declared))
+        with patch.object(Client, "get", autospec=True, side_effect=Client.get) as get:
+            assert cli(*ENSURE, "tokens.json").status == 0
+    reads = [call.args[1] for call in get.call_args_list if "/polic" in call.args[1]]
+    assert reads == ["/v1/acl/policies", *(f"/v1/acl/policy/name/{name}" for name in names)]
