@@ -1,17 +1,18 @@
 """Drafts a release that sets or drops overrides and secrets."""
 
+import hmac
 import re
 import uuid
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from registry.characters import is_printable
-from registry.errors import InvalidInput, NotFound
+from registry.errors import InvalidInput, NotFound, SecretUnavailable
 from registry.features.appconfig.files.content import (
     validate_name,
 )
@@ -19,18 +20,20 @@ from registry.features.appconfig.files.typos import is_application_typo
 from registry.features.appconfig.releases import comparing, effects
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.drafting import Attempt
-from registry.features.appconfig.releases.drafts import AppDraft, Draft
+from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.proposals import Assignment
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.store.current import (
     known_applications,
 )
-from registry.features.appconfig.store.edits import Edit
+from registry.features.appconfig.store.edits import Edit, Target
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
+    get_revision,
     get_tree,
+    packed_object,
 )
 from registry.features.appconfig.store.profiles import typo_text, typos_in
 from registry.features.appconfig.store.repositories import (
@@ -54,16 +57,22 @@ from registry.values.text.quote import first_few
 VALUE_BYTES_MAX: Final = 32 << 10
 _PROFILES_NAMED_MAX: Final = 3
 
-Encrypt = Callable[[bytes, bytes], Awaitable[bytes]]
+
+class Cipher(Protocol):
+    """Encrypts and decrypts the secret of a key name."""
+
+    async def encrypt(self, key: bytes, plain: bytes, /) -> bytes: ...
+
+    async def decrypt(self, key: bytes, raw: bytes, /) -> bytes: ...
 
 
 async def draft_assignments(
-    attempt: Attempt, stamp: Override, encrypt: Encrypt, *, is_from_plugin: bool
+    attempt: Attempt, stamp: Override, cipher: Cipher | None, *, is_from_plugin: bool
 ) -> None:
     """Draft changes of overrides. New overrides take their time, author and message from `stamp`.
 
     A plugin copies secrets as they are, and nobody could give it a flag. So its secrets may replace
-    any value, and may be hidden by others.
+    any value, and may be hidden by others. They always make a release, which records their version.
     """
     assignments = attempt.proposal.assignments
     for each in assignments:
@@ -77,7 +86,8 @@ async def draft_assignments(
         draft = await attempt.read(attempt.load, app)
         await attempt.read(_validate_targets, attempt, draft, own)
         draft.edit = _edit_of(draft, own)
-        make = partial(_override, attempt.draft, stamp, encrypt)
+        known = {} if is_from_plugin else await attempt.read(_readable_secrets, attempt, draft)
+        make = partial(_override, attempt, stamp, cipher, known)
         case = await attempt.read(_case, attempt, draft)
         case = replace(case, new=await _assigned(attempt, draft, case, own, make))
         if not is_from_plugin:
@@ -224,14 +234,52 @@ def _validate_assignment(each: Assignment) -> None:
         raise InvalidInput(f"the secret {each.name} is empty")
 
 
+def _readable_secrets(
+    attempt: Attempt, draft: AppDraft, reader: Reader
+) -> dict[Target, dict[str, bytes]]:
+    """Return the ciphertexts, by id, of the present and coming values of the secrets being set.
+
+    Only those that the token may read count, or "no change" would confirm a guessed secret.
+    """
+    readable = {
+        target
+        for target in draft.edit.secrets
+        if attempt.permissions.would_allow("key", secret_key(draft.app, *target), "read-secret")
+    }
+    found: dict[Target, dict[str, bytes]] = {}
+    queued = (get_revision(reader, each.revision) for each in draft.queue)
+    for revision in (draft.base, draft.pending_revision, *queued) if readable else ():
+        for each in (it for it in revision.overrides if it.secret and it.target in readable):
+            found.setdefault(each.target, {})[each.secret] = packed_object(reader, each.secret)
+    return found
+
+
+async def _equal_secret(cipher: Cipher, key: bytes, known: dict[str, bytes], value: str) -> str:
+    """Return the id of the known secret that has this value, or ""."""
+    for secret_id, sealed in known.items():
+        with suppress(SecretUnavailable):  # a secret whose key is lost must be set anew
+            if hmac.compare_digest(await cipher.decrypt(key, sealed), value.encode()):
+                return secret_id
+    return ""
+
+
 async def _override(
-    draft: Draft, stamp: Override, encrypt: Encrypt, wanted: Assignment, value: str
+    attempt: Attempt,
+    stamp: Override,
+    cipher: Cipher | None,
+    known: dict[Target, dict[str, bytes]],
+    wanted: Assignment,
+    value: str,
 ) -> Override:
     override = replace(stamp, name=wanted.name, profile=wanted.profile)
     if not wanted.is_secret:
         return replace(override, value=value)
-    secret_id = SECRET + uuid.uuid4().hex
+    if cipher is None:
+        raise InvalidInput("secrets need access control: set acl.enabled")
     key = secret_key(wanted.application, wanted.profile, wanted.name)
-    draft.objects[secret_id] = Stored(await encrypt(key, value.encode()), key)
-    draft.secrets[secret_id] = value
+    secret_id = await _equal_secret(cipher, key, known.get(override.target, {}), value)
+    if not secret_id:
+        secret_id = SECRET + uuid.uuid4().hex
+        attempt.draft.objects[secret_id] = Stored(await cipher.encrypt(key, value.encode()), key)
+    attempt.draft.secrets[secret_id] = value
     return replace(override, secret=secret_id)

@@ -74,9 +74,9 @@ def without_repetitions(case: Case, assignments: list[Assignment]) -> Revision:
     An override that is set again goes on top of the others, which can change the result.
     """
     merger = Merger(case)
-    old = {it.target: it for it in case.old.overrides if not it.secret}
+    old = {(it.target, it.value, it.secret) for it in case.old.overrides}
     made = _made(case.new, assignments)
-    repeated = {it.target for it in made if it.target in old and old[it.target].value == it.value}
+    repeated = {it.target for it in made if (it.target, it.value, it.secret) in old}
     present = set(case.new.overrides)
     kept = [it for it in case.old.overrides if it in present or it.target in repeated]
     targets = {each.target for each in kept}

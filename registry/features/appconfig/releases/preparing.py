@@ -198,8 +198,8 @@ async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -
         attempt.draft.source = await attempt.read(draft_resumption, attempt)
     else:
         stamp = _stamp(server, command)
-        encrypt = partial(_encrypt, server)
-        await draft_assignments(attempt, stamp, encrypt, is_from_plugin=bool(command.secrets))
+        cipher = server.secrets.encryptor if server.secrets else None
+        await draft_assignments(attempt, stamp, cipher, is_from_plugin=bool(command.secrets))
     return {}
 
 
@@ -218,12 +218,6 @@ def _requester(server: ServerParts, command: ApplyRelease) -> str:
 def _stamp(server: ServerParts, command: ApplyRelease) -> Override:
     author = astuple(found) if (found := _author(server, command)) else ()
     return Override(name="", time_ms=now_ms(), author=author, message=command.message[:200])
-
-
-async def _encrypt(server: ServerParts, key: bytes, value: bytes) -> bytes:
-    if server.secrets is None:
-        raise InvalidInput("secrets need access control: set acl.enabled")
-    return await server.secrets.encryptor.encrypt(key, value)
 
 
 def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> None:

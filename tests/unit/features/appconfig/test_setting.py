@@ -6,7 +6,7 @@ from io import BytesIO, TextIOWrapper
 import pytest
 
 from support.access.guarded import guarded_agent
-from support.inputs.release_api import APPLY, PLAN, apply, read, report, setting
+from support.inputs.release_api import APPLY, PLAN, apply, follow, read, report, setting, states
 from support.upgrades.open_upgrade import founded_at
 
 FILES = {
@@ -55,6 +55,29 @@ async def test_a_repeated_override_counts_if_it_changes_the_result(vault, releas
         assert (await release("set", "web", pair)).status == 0
     assert (await read(vault, "web"))["hosts"] == ["c", "d"]
     assert "No changes" in (await release("set", "web", 'hosts=["c","d"]')).text
+
+
+async def test_the_same_secret_is_no_change_for_a_token_that_may_read_it(vault, release):
+    await apply(vault, FILES)
+    same = "set", "web", "-secret", "db.password=pw"
+    await release(*same)
+    await release("set", "web", "db.pool=7", "-keep-own")
+    assert await release(*same) == (0, "No changes.\n")
+    writer = await vault.issue('key_prefix "config/" { policy = "write" }')
+    assert "Release 4" in (await release(*same, token=writer.secret)).text
+    assert "Release 5" in (await release(*same, "db.user=u")).text
+    assert "Release 6" in (await release("set", "web", "-secret", "db.password=other")).text
+    assert "Release 7" in (await release(*same)).text
+    assert (await read(vault, "web"))["db"] == {"pool": 7, "password": "pw", "user": "u"}
+
+
+async def test_the_same_secret_continues_its_rollout(vault):
+    await apply(vault, FILES)
+    await follow(vault, "web")
+    body = setting("db.password", "pw", Secret=True)
+    assert states(await vault.ok(APPLY, body=body)) == {"web": "running"}
+    again = await vault.ok(APPLY, body=body)
+    assert [(it["Action"], it["Release"]) for it in again["Applications"]] == [("continues", 2)]
 
 
 async def test_a_value_that_an_env_file_builds_on_is_set_with_what_is_built(vault, release):
