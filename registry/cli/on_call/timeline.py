@@ -13,13 +13,15 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.api_objects.base import AuthorObject
+from registry.api_objects.releases import ApplicationObject
 from registry.api_objects.timeline import TimelineEntryObject, TimelineObject
+from registry.characters import fold
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
 from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
-from registry.cli.responses import Decoded
+from registry.cli.responses import Decoded, decode
 from registry.client import AgentUnreachable, ApiError, Client, Response
 from registry.runtime.backoff import retry_pause_s
 from registry.values.text.goflags import Flag, switch, unsigned
@@ -69,7 +71,12 @@ _Entry = Decoded[TimelineEntryObject]
         default="1h",
     ),
     Flag("until", "Like -since, for the end.", default=""),
-    Flag("service", "Only entries about this service and its nodes.", default="", metavar="name"),
+    Flag(
+        "service",
+        "Only entries about this service, its nodes and its releases.",
+        default="",
+        metavar="name",
+    ),
     Flag("node", "Only entries about this node.", default="", metavar="name"),
     Flag("prefix", "Only entries about keys with this prefix.", default=""),
     Flag("kind", "Only these kinds, such as check,key,leader.", default="", metavar="list"),
@@ -93,6 +100,8 @@ def timeline(call: Invocation) -> None:
     period = {name: for_api(call[name], datetime.now(UTC)) or None for name in ("since", "until")}
     with fails_as("Error reading the timeline"):
         reader = Reader(call)
+        if call["service"] and not call["prefix"]:
+            filters["prefix"] = _prefix_of_releases(reader, call["service"])
         # If the period has no entries, -follow continues after the newest entry overall. It cannot
         # use -since for that, because a start such as "1h" moves with the clock.
         newest = _read_newest(reader, filters, 1)[0] if call["follow"] else []
@@ -122,6 +131,17 @@ def timeline(call: Invocation) -> None:
             else:
                 _print_entry(each.value)
             sys.stdout.flush()
+
+
+def _prefix_of_releases(reader: Reader, service: str) -> str | None:
+    """Return a prefix for the other applications whose manifests list the service, if any."""
+    found = reader.optional("/v1/release/applications", {"service": service}) or []
+    names = (each.name for each in decode(found, list[ApplicationObject]))
+    if not (others := [name for name in names if fold(name) != fold(service)]):
+        return None
+    prefix = f"config/{others[0]}/" if len(others) == 1 else "config/"
+    # A prefix may need the right to list keys, which a token for the service can lack.
+    return prefix if reader.optional(PATH, {"prefix": prefix, "limit": 1}) else None
 
 
 def for_api(text: str, now: datetime) -> str:

@@ -98,7 +98,10 @@ _SINCE: Final = _time_parameter("since", "Only changes since this time")
 _UNTIL: Final = _time_parameter("until", "Only changes up to this time")
 _BEFORE: Final = _id_parameter("before", "Only entries before the one with this `ID`.")
 _AFTER: Final = _id_parameter("after", "The first entries after the one with this `ID`.")
-_SERVICE: Final = Parameter("service", "Only those of this service, and the health of its nodes.")
+_SERVICE: Final = Parameter(
+    "service",
+    "Only those of this service, and of its nodes and its application.",
+)
 _NODE: Final = Parameter("node", "Only those of this node.")
 _PREFIX: Final = Parameter(
     "prefix",

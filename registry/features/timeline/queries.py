@@ -43,7 +43,9 @@ LIMIT_MAX: Final = 1000
 #: For how many nodes a read remembers since when they have the service.
 _CACHED_NODES_MAX: Final = 64
 
-KEY_KINDS: Final = ("key", "lock", "release", "commit")
+#: The key of such an entry is the folder of an application, `config/NAME/`.
+_RELEASE_KINDS: Final = ("release", "commit")
+KEY_KINDS: Final = ("key", "lock", *_RELEASE_KINDS)
 #: Entries of these kinds may be about a whole zone, instead of a node or service.
 STEERING_KINDS: Final = ("drain", "weight")
 #: If an entry of these kinds is about a node, it is also shown for each service on that node.
@@ -59,8 +61,10 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
     """Returns a `TimelinePage`: the `limit` entries after `after`, or else the newest entries.
 
     With `prefix` and also `service` or `node`, an entry has to match either the prefix, or the
-    service and node. The index is that of the last entry. When repeated writes of keys are merged
-    into one entry, a blocking read wakes at most once a second.
+    service and node. The releases of an application match the service of the same name.
+
+    The index is that of the last entry. When repeated writes of keys are merged into one entry, a
+    blocking read wakes at most once a second.
     """
 
     limit: int = 100
@@ -127,6 +131,8 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
     def _has_kind(self, kind: str) -> bool:
         if self.kinds and kind not in self.kinds:
             return False
+        if self.service and kind in _RELEASE_KINDS:
+            return True
         if self.service or self.node:
             return self.prefix is not None or kind not in KEY_KINDS
         return self.prefix is None or kind in KEY_KINDS
@@ -161,6 +167,11 @@ class ReadTimeline(Query[TimelinePage], tag="timeline-read", frozen=True, kw_onl
             return False
         if entry.time_ms < self.since_ms or (entry.first_ms or entry.time_ms) > self.until_ms:
             return False
+        if service and entry.kind in _RELEASE_KINDS:
+            if fold(entry.key.decode(errors="replace")) == f"config/{service}/":
+                return True
+            if self.prefix is None:
+                return False
         if entry.kind in KEY_KINDS:
             prefix = self.prefix or b""
             return entry.key.startswith(prefix) or (

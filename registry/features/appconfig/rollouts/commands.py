@@ -71,6 +71,8 @@ _Reason = Annotated[str, Bound(max_length=MESSAGE_CHARACTERS_MAX)]
 
 #: From this feature level, a rollout records who has approved it.
 _APPROVER_LEVEL: Final = 7
+#: From this feature level on, the timeline counts only the steps that have instances.
+_PLANNED_STEPS_LEVEL: Final = 7
 
 OVERTAKEN: Final = Refused("the rollout has changed since it was judged", "conflict")
 
@@ -307,7 +309,10 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
         trials = [each for each in trials_of(tx, self.app) if each.instance.place not in freed]
         is_first = all(it.step < rollout.step for it in trials if it.number == rollout.number)
         if self.taken and is_first and rollout.phase == STARTING:
-            note_rollout(tx, rollout, "step", f"step {rollout.step + 1} of {rollout.steps} begins")
+            number, count = rollout.step_number, max(1, len(rollout.planned_steps))
+            if state_level(tx) < _PLANNED_STEPS_LEVEL:
+                number, count = rollout.step + 1, rollout.steps
+            note_rollout(tx, rollout, "step", f"step {number} of {count} begins")
         take(tx, rollout, list(self.taken), trials)
 
 

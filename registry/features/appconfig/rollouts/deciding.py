@@ -415,9 +415,7 @@ def _unconfirmed(rollout: Rollout, reason: str) -> Verdict:
 
 
 def _in_step(rollout: Rollout) -> str:
-    """Return "in step N", numbering the steps as the command line and the console do."""
-    reached = sum(each.position <= rollout.step for each in rollout.planned_steps)
-    return f"in step {max(1, reached)}"
+    return f"in step {rollout.step_number}"
 
 
 def _left_text(count: int) -> str:

@@ -248,6 +248,11 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return len(self.terms.steps)
 
     @property
+    def step_number(self) -> int:
+        """The number of the present step as users see it. Steps without instances do not count."""
+        return max(1, sum(each.position <= self.step for each in self.planned_steps))
+
+    @property
     def is_last_step(self) -> bool:
         return self.step >= self.steps - 1
 

@@ -263,3 +263,31 @@ async def test_only_a_healthy_instance_promises_a_rollback(agent: Guarded, statu
                 await release_api.apply(agent, FILES, Now=True)
     assert waiting.result() == 5
     assert ("a failure still rolls it back" in said.getvalue()) == (status == "passing")
+
+
+async def test_the_timeline_of_a_service_has_its_releases_with_the_planned_steps(
+    agent: Guarded,
+) -> None:
+    async with fleet_of(agent, FILES) as fleet:
+        await fleet.start(2)
+        steps = (
+            await fleet.result(
+                await fleet.apply(adding("a: 1", "job/default", "web/default"), GOOD)
+            )
+        )["Steps"]
+    entries = (await agent.ok("GET timeline?service=WEB&kind=release"))["Entries"]
+    assert {each["Key"] for each in entries} == {"config/web/"}
+    assert len(steps) == 2
+    assert "step 1 of 2 begins" in [each.get("Reason") for each in entries]
+    blind = await agent.token(service="=web:read", node=":read")
+    assert (await agent.ok("GET timeline?service=web&kind=release", blind))["Entries"] == []
+
+
+async def test_the_timeline_of_a_service_has_the_releases_of_the_manifest_that_lists_it(
+    agent: Guarded, capsys: pytest.CaptureFixture[str]
+) -> None:
+    manifest = "rollout: {applications: {job: {services: [worker]}}}"
+    await release_api.apply(agent, FILES | {"registry.yaml": manifest})
+    assert await agent.run_command(ROOT, "timeline", "-service=worker") == 0
+    output = capsys.readouterr().out
+    assert ("release 1 of job was served" in output, "of web" in output) == (True, False)
