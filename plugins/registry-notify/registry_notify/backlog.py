@@ -1,6 +1,6 @@
 """Decides which waiting message to send next. It does no I/O.
 
-Apprise does not say why a delivery failed, so a refused message looks like a chat that is down.
+A status such as 403 does not say whether the chat refuses one message, or all of them.
 Only a later message tells the two apart: if the chat accepts it, the chat is up.
 """
 

@@ -3,8 +3,8 @@
 import asyncio
 import hashlib
 import hmac
-import re
 import time
+from collections.abc import Collection
 from contextlib import suppress
 
 import msgspec
@@ -14,24 +14,27 @@ from registry.plugin_api import Backoff, set_peer_rules
 
 from .backlog import Backlog, Delivery
 from .messages import SENT_KEY, STATE_KEY, Message, State, sent_number
+from .responses import Response, recording
 from .settings import Settings, apprise_for
 
 TIMEOUT_S = 10.0
 RETRY = Backoff(1.0, 60.0)
 
-#: A message refused with one of these HTTP statuses is skipped as soon as a later one waits.
+#: A signed message refused with one of these HTTP statuses is skipped as soon as a later one waits.
 BAD_CONTENT = (400, 413, 422)
 #: These HTTP statuses say nothing about the message, so no later message is tried in its place.
 UNAVAILABLE = (429, 502, 503, 504)
 
 #: Event -> Apprise's notification type, which chats show as a colour or an icon.
 APPRISE_TYPES = {"down": "failure", "back": "success", "rolled-back": "warning"}
-#: Apprise gives the HTTP status only at the end of a warning, whose other text may be secret.
-APPRISE_STATUS = re.compile(r"error=([345][0-9]{2})\.?$")
 
 
 class DeliveryFailed(Exception):
     """The receiver has not accepted a message. The text never contains the URL."""
+
+    def __init__(self, text: str, pause_s: float = 0.0) -> None:
+        super().__init__(text)
+        self.pause_s = pause_s  # for how long the receiver wants no message
 
 
 class Refused(DeliveryFailed):
@@ -82,6 +85,7 @@ async def _finish_one(
                 return True
         except DeliveryFailed as error:
             context.tasks.report_attempt(str(error))
+            await asyncio.sleep(error.pause_s)
             return False
         else:
             context.tasks.report_attempt(None)
@@ -94,11 +98,11 @@ async def _send_with_apprise(context: PluginContext[Settings], message: Message)
     def send() -> None:
         kind = APPRISE_TYPES.get(message.event, "info")
         sender = apprise_for(context.settings.url)
-        if result := sender.notify(message.text, notify_type=kind, body_format="text"):
-            return
-        for entry in result.logs():
-            if status := APPRISE_STATUS.search(entry.message):
-                raise Refused(f"the receiver answered {status[1]}")
+        with recording() as responses:
+            if sender.notify(message.text, notify_type=kind, body_format="text"):
+                return
+        if responses:
+            _validate(responses[-1])
         raise Refused("Apprise could not send; try `apprise -vv -b test URL`")
 
     await asyncio.to_thread(send)
@@ -124,13 +128,19 @@ async def _send_signed(context: PluginContext[Settings], message: Message) -> No
             asyncio.timeout(TIMEOUT_S),
             client.stream("POST", settings.url, content=body, headers=headers) as response,
         ):
-            status = response.status_code  # the body is not read, since it may be endless
+            # The body is not read, since it may be endless.
+            answer = Response(response.status_code, response.headers.get("Retry-After", ""))
     except (httpx.HTTPError, TimeoutError) as error:
         raise DeliveryFailed(f"the receiver did not answer: {type(error).__name__}") from None
-    problem = f"the receiver answered {status}"
-    if status in BAD_CONTENT:
+    _validate(answer, BAD_CONTENT)
+
+
+def _validate(response: Response, bad_content: Collection[int] = ()) -> None:
+    """Raise the kind of `DeliveryFailed` that the response means, unless it is a success."""
+    problem = f"the receiver answered {response.status}"
+    if response.status in bad_content:
         raise BadContent(problem)
-    if status in UNAVAILABLE:
-        raise DeliveryFailed(problem)
-    if not response.is_success:
+    if response.status in UNAVAILABLE:
+        raise DeliveryFailed(problem, response.pause_s)
+    if not 200 <= response.status < 300:
         raise Refused(problem)

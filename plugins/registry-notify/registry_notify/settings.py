@@ -53,6 +53,6 @@ def apprise_for(url: str) -> Apprise:
 
     logger = logging.getLogger("apprise")
     logger.propagate = False  # its log can quote the secret URL
-    logger.setLevel(logging.WARNING)  # a failed result needs the warnings for its HTTP status
+    logger.setLevel(logging.WARNING)  # the lower levels always quote it
     # A redirect would take the key in a header or in the body along, even out of TLS.
     return Apprise(url, asset=AppriseAsset(http_redirects=False))

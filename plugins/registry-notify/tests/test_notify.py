@@ -1,10 +1,12 @@
 """What a real HTTP receiver gets from real agents."""
 
 import asyncio
+import itertools
 import json
 import logging
 import random
 import re
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
@@ -415,6 +417,37 @@ async def test_status_shows_the_last_attempt(chat: Chat, status: int) -> None:
         await agent.until(FINDINGS, lambda it: f"notify (the receiver answered {status}" in str(it))
         chat.status = 200
         await agent.until(FINDINGS, lambda it: "plugin notify" not in str(it))
+
+
+@pytest.mark.parametrize("is_signed", [True, False])
+async def test_a_rate_limit_is_waited_for_and_drops_nothing(chat: Chat, is_signed: bool) -> None:
+    times_s = []
+
+    def limit_the_first_alarm(request: StubRequest) -> tuple[int, bytes]:
+        if b"first is down" in request.body and len(times_s) <= 2 * REFUSALS_MAX:
+            times_s.append(time.monotonic())
+            return 429, b""
+        chat.messages.append(json.loads(request.body))
+        return 200, b""
+
+    chat.stub.answers[f"POST /{KEY}"] = limit_the_first_alarm
+    chat.stub.headers["Retry-After"] = "0.15"  # longer than any pause of `RETRY`
+    section = chat.section(wait_s=0.05)
+    if not is_signed:
+        section["settings"]["notify"] = {"url": f"json://{chat.stub.address}/{KEY}", "wait_s": 0.05}
+    async with notifying(section) as agent:
+        await put(agent, "first", "n1", "passing", "critical")
+        await until(lambda: times_s)
+        await put(agent, "second", "n1", "passing", "critical")
+        await until(lambda: len(chat.messages) == 2)
+    assert re.findall(r"(\w+) is down", str(chat.messages)) == ["first", "second"]
+    assert min(later - earlier for earlier, later in itertools.pairwise(times_s)) >= 0.14
+
+
+def test_retry_after_is_seconds_or_a_date_and_has_a_limit() -> None:
+    future, past = "Fri, 01 Jan 2999 00:00:00 GMT", "Sun, 06 Nov 1994 08:49:37 GMT"
+    pauses_s = {"30": 30, "inf": 3600, future: 3600, past: 0, "-1": 0, "nan": 0, "soon": 0, "": 0}
+    assert {text: sending.Response(429, text).pause_s for text in pauses_s} == pauses_s
 
 
 def test_an_outage_that_ends_between_two_attempts_loses_nothing() -> None:
