@@ -13,7 +13,6 @@ from functools import partial
 from itertools import batched
 from typing import Any
 
-from lightkube.resources import core_v1
 from lightkube.resources.discovery_v1 import EndpointSlice
 from msgspec.structs import replace
 
@@ -21,6 +20,7 @@ from registry.errors import Rejected, Unavailable
 from registry.hooks import PluginContext
 from registry.plugin_api import Backoff, Check, Node, Service, as_registered, task_group
 
+from . import resources
 from .instances import Instance, Instances, Key
 from .names import NAMESPACE_KEY, Choice, kept_choices
 from .settings import ALL_NAMESPACES, Settings
@@ -52,7 +52,7 @@ class Mirror:
         self._sources = {
             (kind, namespace): apply
             for kind, apply in (
-                (core_v1.Service, self._set_service),
+                (resources.Service, self._set_service),
                 (EndpointSlice, self._set_slice),
             )
             for namespace in settings.namespaces
@@ -88,7 +88,7 @@ class Mirror:
         """Whether Services and slices are fully listed, so that a missing object is really gone."""
         return not any(
             (kind, each) in self._unlisted
-            for kind in (core_v1.Service, EndpointSlice)
+            for kind in (resources.Service, EndpointSlice)
             for each in (namespace, ALL_NAMESPACES)
         )
 

@@ -16,6 +16,7 @@ import msgspec
 import yaml
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
 from lightkube.config.client_adapter import verify_cluster
+from lightkube.config.models import NameValue, UserExec
 
 from registry.hooks import PluginContext
 from registry.plugin_api import Backoff, set_peer_rules
@@ -24,6 +25,7 @@ from .instances import Key
 from .settings import Settings
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+_EXEC_GROUP = "client.authentication.k8s.io"
 
 #: A watch is renewed after this time, because a dead connection looks like one without changes.
 WATCH_S = 30.0
@@ -182,8 +184,32 @@ def _client(config: KubeConfig) -> AsyncClient:
     current = config.get()
     if current is None or current.user is None:
         raise ValueError("the current context has no user")
+    if current.user.exec:
+        current.user.exec = _runnable(current.user.exec, current.abs_file)
     context = verify_cluster(current.cluster, current.user, current.abs_file)
     return AsyncClient(current, transport=_Transport(set_peer_rules(context)))
+
+
+def _runnable(given: UserExec, resolve: Callable[[str], object]) -> UserExec:
+    """Adapt a credential program to lightkube, which refuses `v1` and sets no variable for it.
+
+    Both versions return the token in `status.token`.
+    Source: https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins
+    """
+    info = {
+        "apiVersion": given.apiVersion,
+        "kind": "ExecCredential",
+        "spec": {"interactive": False},
+    }
+    variable = NameValue("KUBERNETES_EXEC_INFO", msgspec.json.encode(info).decode())
+    return msgspec.structs.replace(
+        given,
+        apiVersion=f"{_EXEC_GROUP}/v1beta1"
+        if given.apiVersion == f"{_EXEC_GROUP}/v1"
+        else given.apiVersion,
+        command=str(resolve(given.command)) if "/" in given.command else given.command,
+        env=[*(given.env or ()), variable],
+    )
 
 
 class _Transport(httpx2.AsyncBaseTransport):

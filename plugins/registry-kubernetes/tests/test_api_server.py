@@ -327,6 +327,41 @@ def test_slices_ports_families_and_namespaces(
     expect(lambda: agent.health("cart") | agent.health(other.web), {})
 
 
+def test_a_condition_without_a_time_stops_no_mirror(
+    kube: KubeApiServer, agent: Agent, kubeconfig: Path
+) -> None:
+    shop = Namespace(kube)
+    excluded = Namespace(kube)
+    condition = {"type": "Ready", "status": "True", "reason": "Done", "message": ""}
+    path = f"/api/v1/namespaces/{excluded.name}/services/web/status"
+    stored = kube.call("PATCH", path, {"status": {"conditions": [condition]}})
+    assert stored["status"]["conditions"][0]["lastTransitionTime"] is None
+    shop.set_slice("a", {"10.0.0.1": True})
+    agent.configure(
+        namespaces=["*"], exclude_namespaces=[excluded.name], kubeconfig=str(kubeconfig)
+    )
+    expect(lambda: agent.addresses(shop.web), {"10.0.0.1"})
+
+
+@pytest.mark.parametrize("version", ["v1", "v1beta1"])
+def test_a_program_of_the_kubeconfig_gives_the_token(
+    kube: KubeApiServer, agent: Agent, tmp_path: Path, version: str
+) -> None:
+    api_version = f"client.authentication.k8s.io/{version}"
+    answer = {"apiVersion": api_version, "status": {"token": kube.token("default", "mirror")}}
+    asks_for_it = f'echo "$KUBERNETES_EXEC_INFO" | grep -qF \'"{api_version}"\''
+    (tmp_path / "login").write_text(f"#!/bin/sh\n{asks_for_it} && echo '{json.dumps(answer)}'\n")
+    (tmp_path / "login").chmod(0o700)
+    config = kube.kubeconfig()
+    program = {"apiVersion": api_version, "command": "./login", "interactiveMode": "Never"}
+    config["users"][0]["user"] = {"exec": program}
+    (tmp_path / "kubeconfig").write_text(json.dumps(config))
+    shop = Namespace(kube)
+    shop.set_slice("a", {"10.0.0.1": True})
+    agent.configure(namespaces=[shop.name], kubeconfig=str(tmp_path / "kubeconfig"))
+    expect(lambda: agent.addresses(shop.web), {"10.0.0.1"})
+
+
 def test_nothing_is_removed_until_kubernetes_has_answered(
     kube: KubeApiServer,
     agent: Agent,
