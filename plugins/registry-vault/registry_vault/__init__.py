@@ -1,13 +1,21 @@
 """Releases each new version of a path in Vault's KV store as secrets of an application.
 
-`vault.py` reads Vault, and `following.py` decides what to release.
+`vault.py` reads Vault, `following.py` decides what to release, and `renewing.py` keeps the token.
 """
 
 import asyncio
+from typing import Protocol
 
 from registry.hooks import Finding, LeaderTask, PluginContext, SelfCheck, hookimpl
 
 from .settings import Settings
+
+
+class _Looker(Protocol):
+    async def look(self) -> list[Finding]: ...
+
+    @property
+    def pause_s(self) -> float: ...
 
 
 @hookimpl
@@ -16,14 +24,14 @@ def registry_settings() -> type[Settings]:
 
 
 @hookimpl
-async def registry_start() -> list[Finding]:
-    """`context.state` holds the findings of the latest look at Vault."""
-    return []
+async def registry_start() -> dict[str, list[Finding]]:
+    """`context.state` holds the findings of each task's latest look at Vault."""
+    return {}
 
 
 @hookimpl
 def registry_leader_tasks() -> list[LeaderTask]:
-    return [LeaderTask(name="follow", run=_follow)]
+    return [LeaderTask(name="follow", run=_follow), LeaderTask(name="renew", run=_renew)]
 
 
 @hookimpl
@@ -35,19 +43,28 @@ async def _follow(context: PluginContext[Settings], term: int) -> None:
     # Imported here, because hvac would slow the start of every agent.
     from .following import Follower
 
-    follower = Follower(context)
-    findings: list[Finding] = context.state
+    await _keep_looking(context, "follow", Follower(context))
+
+
+async def _renew(context: PluginContext[Settings], term: int) -> None:
+    from .renewing import Renewer
+
+    await _keep_looking(context, "renew", Renewer(context))
+
+
+async def _keep_looking(context: PluginContext[Settings], task: str, looker: _Looker) -> None:
+    findings: dict[str, list[Finding]] = context.state
     try:
         while True:
-            latest = await follower.look()
+            latest = await looker.look()
             for each in latest:
-                if each.severity == "warning" and each not in findings:
+                if each.severity == "warning" and each not in findings.get(task, ()):
                     context.logger.warning("%s %s", each.text, each.remedy)
-            findings[:] = latest
-            await asyncio.sleep(context.settings.interval_s)
+            findings[task] = latest
+            await asyncio.sleep(looker.pause_s)
     finally:
-        findings.clear()
+        findings.pop(task, None)
 
 
 async def _findings(context: PluginContext) -> list[Finding]:
-    return list(context.state)
+    return [each for findings in context.state.values() for each in findings]

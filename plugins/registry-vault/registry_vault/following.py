@@ -11,7 +11,6 @@ with its metadata, and repeat after Vault is restored from a backup.
 import asyncio
 import hashlib
 import json
-import time
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -21,9 +20,8 @@ from registry.errors import InvalidInput, PermissionDenied, RegistryError
 from registry.hooks import Finding, PluginContext
 
 from .settings import FollowedPath, Settings
-from .vault import Metadata, ReadError, VaultUnavailable, Version, read_newest, renew_token
+from .vault import Metadata, ReadError, VaultUnavailable, Version, read_newest
 
-RENEW_INTERVAL_S: Final = 3600
 TAKEN_BACK: Final = ("failed", "unconfirmed", "aborted")
 #: The states that can still change. A replaced release can be rolled back with its successor.
 PENDING: Final = ("waiting", "running", "replaced")
@@ -42,16 +40,16 @@ class Follower:
 
     def __init__(self, context: PluginContext[Settings]) -> None:
         self._context = context
-        self._renew_at_s = time.monotonic()
+
+    @property
+    def pause_s(self) -> float:
+        return self._context.settings.interval_s
 
     async def look(self) -> list[Finding]:
         """Release what is new in Vault, and return what the operator should know."""
         settings = self._context.settings
         try:
             findings = [await self._look_at(settings, path) for path in settings.paths]
-            if time.monotonic() >= self._renew_at_s:
-                await asyncio.to_thread(renew_token, settings)
-                self._renew_at_s = time.monotonic() + RENEW_INTERVAL_S
         except VaultUnavailable as error:
             return [_warning(f"{error} Applications keep their secrets.", error.remedy)]
         return [each for each in findings if each]

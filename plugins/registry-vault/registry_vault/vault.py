@@ -4,11 +4,13 @@ The texts of hvac's and requests' exceptions can quote a response or the token, 
 this module repeats them, or has them as its cause.
 """
 
+import math
+import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Any, Final, override
+from typing import Annotated, Any, Final, NamedTuple, override
 from urllib.parse import urlsplit
 
 import hvac
@@ -52,6 +54,24 @@ class _Response(msgspec.Struct, frozen=True):
     data: Version
 
 
+class Lease(NamedTuple):
+    """The life of a token. The defaults are those of a token that needs no renewal."""
+
+    left_s: float = math.inf  # until the token ends without a further renewal
+    full_s: float = math.inf  # what a renewal gives, unless the last end is nearer
+    ends_at_s: float = math.inf  # the end that no renewal can move, in seconds since 1970
+
+
+class _Token(msgspec.Struct, frozen=True):
+    """A part of the answer to `lookup-self`. Durations are in seconds, and 0 means no limit."""
+
+    ttl: int
+    creation_ttl: int = 0
+    creation_time: int = 0
+    explicit_max_ttl: int = 0
+    renewable: bool = False
+
+
 def read_newest(settings: Settings, path: FollowedPath) -> Version:
     """Return the newest version of a path, even if it is deleted. Raises `ReadError`."""
     vault = f"Vault at {settings.url}"
@@ -77,11 +97,36 @@ def read_newest(settings: Settings, path: FollowedPath) -> Version:
         ) from None
 
 
-def renew_token(settings: Settings) -> None:
+def renew_token(settings: Settings) -> Lease:
     """Extend the token's life, if Vault allows that. Raises `VaultUnavailable`."""
-    # Not every token is renewable. A read reports a token that has expired.
-    with _connect(settings) as client, suppress(hvac.exceptions.VaultError):
-        client.auth.token.renew_self()
+    try:
+        with _connect(settings) as client:
+            return _renew(client)
+    except hvac.exceptions.Forbidden:
+        return Lease()  # a read reports a token that has expired
+    except hvac.exceptions.VaultError, msgspec.ValidationError, LookupError, TypeError:
+        raise VaultUnavailable("Vault has not renewed the token.", "See Vault's log.") from None
+
+
+def _renew(client: hvac.Client) -> Lease:
+    try:
+        token = msgspec.convert(client.auth.token.lookup_self()["data"], _Token)
+    except hvac.exceptions.Forbidden:  # without the policy `default`, it may still be renewed
+        return Lease(msgspec.convert(client.auth.token.renew_self()["auth"]["lease_duration"], int))
+    if not (token.ttl or token.creation_ttl):
+        return Lease()
+    if not token.renewable:
+        return Lease(full_s=token.creation_ttl, ends_at_s=time.time() + token.ttl)
+    renewed = client.auth.token.renew_self()
+    left_s = msgspec.convert(renewed["auth"]["lease_duration"], int)
+    if token.explicit_max_ttl:
+        ends_at_s = float(token.creation_time + token.explicit_max_ttl)
+    else:
+        ends_at_s = math.inf
+    # Vault shortens a renewal that would pass the token's maximal life, and warns of that.
+    if left_s < token.creation_ttl and renewed.get("warnings"):
+        ends_at_s = time.time() + left_s
+    return Lease(left_s, token.creation_ttl, ends_at_s)
 
 
 def _read(client: hvac.Client, path: FollowedPath) -> object:
@@ -112,7 +157,7 @@ def _connect(settings: Settings) -> Iterator[hvac.Client]:
     """Yield a client, and turn the failures of its connection into `VaultUnavailable`."""
     client = hvac.Client(
         url=settings.url,
-        token=_token(settings),
+        token=read_token(settings),
         namespace=settings.namespace or None,
         verify=settings.ca_file or True,
         timeout=TIMEOUT_S,
@@ -141,7 +186,8 @@ def _connect(settings: Settings) -> Iterator[hvac.Client]:
         ) from None
 
 
-def _token(settings: Settings) -> str:
+def read_token(settings: Settings) -> str:
+    """Return Vault's token from the settings or their file. Raises `VaultUnavailable`."""
     token = settings.vault_token
     if settings.vault_token_file:
         try:

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -9,6 +10,7 @@ import msgspec
 import pytest
 import registry_vault
 from registry_vault import following
+from registry_vault.renewing import Renewer
 from registry_vault.settings import Settings
 from registry_vault.vault import ReadError, read_newest
 
@@ -113,7 +115,8 @@ async def test_fields_become_secrets_and_nothing_removes_them(vault: Vault, tmp_
         vault.put("web", {"db": {"port": "new"}, "db.port": "old"})
         await finding(agent, "has two values")
         assert await agent.ok("GET appconfig/web") == {"db": db, "pin": "2"}
-    assert vault.ok("POST auth/token/lookup", token=vault.token)["data"]["last_renewal"]
+        lookup = partial(vault.ok, "POST auth/token/lookup", token=vault.token)
+        await until(lambda: lookup()["data"].get("last_renewal"))
 
 
 async def test_the_token_limits_a_path_and_other_paths_go_on(vault: Vault, tmp_path: Path) -> None:
@@ -168,6 +171,41 @@ async def test_the_history_is_not_read_while_nothing_is_new(
         await agent.ok("PUT release/apply", body={"Files": FILES})
         await serves(agent, pin="1")
         assert 0 < await reads_after_a_whole_look() == await reads_after_a_whole_look()
+
+
+async def test_a_short_period_is_renewed_between_two_looks(
+    vault: Vault, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made = vault.ok("POST auth/token/create", policies=["reader"], period="1h")
+    monkeypatch.setattr(vault, "token", made["auth"]["client_token"])
+    settings = vault.settings(path_of("web")) | {"interval_s": 3600}
+    renewer = Renewer(Mock(settings=msgspec.convert(settings, Settings)))
+    assert await renewer.look() == []
+    assert 1000 < renewer.pause_s <= 1200
+    assert vault.ok("POST auth/token/lookup", token=vault.token)["data"]["last_renewal"]
+
+
+@pytest.mark.parametrize(
+    "limits",
+    [
+        {"ttl": "2h", "renewable": False},
+        {"period": "1h", "explicit_max_ttl": "2h"},
+        {"ttl": "2h", "type": "batch"},
+        {"ttl": "2h", "display_name": "capped"},
+    ],
+)
+async def test_status_warns_before_the_last_end_of_the_token(
+    vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limits: dict[str, object]
+) -> None:
+    made = vault.ok("POST auth/token/create", policies=["reader"], **limits)
+    if "display_name" in limits:  # the limit of the auth method, which no field of the token shows
+        vault.ok("POST sys/auth/token/tune", default_lease_ttl="1h", max_lease_ttl="1h")
+    monkeypatch.setattr(vault, "token", made["auth"]["client_token"])
+    try:
+        async with server(vault, tmp_path) as agent:
+            await finding(agent, "token cannot be renewed beyond")
+    finally:
+        vault.ok("POST sys/auth/token/tune", default_lease_ttl="768h", max_lease_ttl="768h")
 
 
 def test_an_absent_vault_is_named(vault: Vault) -> None:
