@@ -182,6 +182,8 @@ async def _git(
     `bytes_max` limits the output, and each file that git writes.
     """
     script = _LIMITED_CLONE if arguments[0] == "clone" else _LIMITED_GIT
+    # With `safe.bareRepository=explicit`, the default of Git 3, git does not find a bare clone.
+    place = {} if arguments[0] in ("clone", "ls-remote") else {"GIT_DIR": "."}
     with (
         tempfile.TemporaryFile() as given,
         tempfile.TemporaryFile() as output,
@@ -192,7 +194,7 @@ async def _git(
         process = await asyncio.create_subprocess_exec(
             *("sh", "-c", script, "git", str(bytes_max // _BLOCK_BYTES), *arguments),
             cwd=directory,
-            env=_environment(repository),
+            env=_environment(repository) | place,
             stdin=given,
             stdout=output,
             stderr=errors,

@@ -796,3 +796,16 @@ async def test_resume_is_refused_until_the_correction_has_arrived(host: GitHost)
         await released(agent, correction)
         assert await agent.run_command(ROOT, "release resume", "web") == 0
         assert (await agent.send("GET appconfig/web?file=nginx.conf")).text == "listen 81;"
+
+
+async def test_a_git_that_wants_bare_repositories_named(
+    host: GitHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That is the default of Git 3."""
+    environment = git._environment
+    strict = {"GIT_CONFIG_PARAMETERS": "'safe.bareRepository=explicit'"}
+    monkeypatch.setattr(git, "_environment", lambda it: environment(it) | strict)
+    first, second, _ = (host.push({WEB: f"pool: {number}"}) for number in range(3))
+    (repository,) = msgspec.convert(host.settings(token=ROOT), Settings).repositories
+    head, release = await git.fetch(repository, tmp_path, first)
+    assert (release.files, head.skipped) == ({WEB: b"pool: 2"}, [second])
