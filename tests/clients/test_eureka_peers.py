@@ -166,7 +166,7 @@ class Side:
         for at, front in enumerate(self.fronts):
             front.kill()
             self.replace_database(1 - at, at + 1)
-            keeps(f"failover from {at}", f"a b db{at + 1}", for_s=LEASE_S + 5)
+            keeps(f"failover from {at}", f"a b db{at + 1}", for_s=2 * LEASE_S + 5)
             front.start()
             keeps(f"restart of {at}", f"a b db{at + 1}", for_s=10)
         self.send(1, "PUT", "SHOP/a/status?value=OUT_OF_SERVICE")
@@ -179,11 +179,11 @@ class Side:
         keeps("cancellation", "a b")
         for each in servers:
             each.kill()
-        keeps("outage", "a b", for_s=LEASE_S + 5)
+        keeps("outage", "a b", for_s=2 * LEASE_S + 5)
         for each in servers:
             each.start()
         # Eureka's peers return empty, so their clients may lose instances for a moment.
-        (self.expect if servers is self.fronts else keeps)("return", "a b", for_s=LEASE_S + 5)
+        (self.expect if servers is self.fronts else keeps)("return", "a b", for_s=2 * LEASE_S + 5)
         self.clients.pop().kill()
         self.expect("death of a client", "a")
         return self.seen

@@ -97,6 +97,11 @@ class Instance(_Record, frozen=True, kw_only=True):
         return min(wanted_s, _LEASE_S_MAX) if wanted_s > 0 else LEASE_S
 
     @property
+    def ttl_s(self) -> int:
+        """Eureka keeps a lease for twice its duration, and the settings of clients rely on that."""
+        return min(2 * self.lease_s, _LEASE_S_MAX)
+
+    @property
     def usual_port(self) -> int:
         return next((it.number for it in (self.port, self.secure_port) if it.is_enabled), 0)
 

@@ -182,7 +182,7 @@ async def _store(api: Api, app: str, new: Registration, old: Registration | None
             await drains.set_status(api, Target(service=app, service_id=instance.id), status)
         await api.leases.register(
             service,
-            ttl_s=instance.lease_s,
+            ttl_s=instance.ttl_s,
             status="passing" if instance.status == "UP" else "critical",
             notes=notes,
         )

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 from xml.etree import ElementTree
 
 import pytest
@@ -16,6 +17,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import registry_eureka
 
+from registry.features.leases.for_plugins import AgentLeases
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.guarded import guarded_agent
 from support.timing.waiting import until
@@ -463,6 +465,16 @@ async def test_the_audit_log_names_the_token_in_the_password(tmp_path: Path) -> 
 
 async def answers(agent: InProcessAgent, path: str, status: int) -> bool:
     return (await agent.http.get(path)).status_code == status
+
+
+async def test_a_lease_outlasts_a_heartbeat_that_is_as_long(agent: InProcessAgent) -> None:
+    lease = {"renewalIntervalInSecs": 600, "durationInSecs": 600}
+    with patch.object(
+        AgentLeases, "register", autospec=True, side_effect=AgentLeases.register
+    ) as spy:
+        assert await register(agent, leaseInfo=lease) == 204
+    assert spy.call_args.kwargs["ttl_s"] == 1200
+    assert "<durationInSecs>600<" in (await agent.http.get(ONE)).text
 
 
 @pytest.mark.slow
