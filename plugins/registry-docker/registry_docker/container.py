@@ -4,15 +4,11 @@ Docker writes `null` for many empty lists and objects.
 Source: https://docs.docker.com/reference/api/engine/
 """
 
-import math
 import re
 import signal
 from datetime import UTC, datetime
 
 import msgspec
-
-#: Docker's default for the time between the stop signal and SIGKILL.
-STOP_TIMEOUT_S = 10
 
 
 class Health(msgspec.Struct, rename="pascal"):
@@ -42,7 +38,6 @@ class Config(msgspec.Struct, rename="pascal"):
     labels: dict[str, str] | None = None
     exposed_ports: dict[str, object] | None = None  # keys look like "80/tcp"
     stop_signal: str | int = ""  # such as "SIGQUIT", "quit", "3" or "SIGRTMIN+3"
-    stop_timeout: int | None = None  # in seconds; negative for no limit
 
     @property
     def stop_signal_number(self) -> int:
@@ -52,12 +47,6 @@ class Config(msgspec.Struct, rename="pascal"):
         if match := re.fullmatch("RT(MIN|MAX)([+-][0-9]{1,2})?", name):
             return {"MIN": 34, "MAX": 64}[match[1]] + int(match[2] or 0)
         return signal.Signals.__members__.get(f"SIG{name}", signal.SIGTERM)
-
-    @property
-    def stop_timeout_s(self) -> float:
-        if self.stop_timeout is None:
-            return STOP_TIMEOUT_S
-        return math.inf if self.stop_timeout < 0 else self.stop_timeout
 
 
 class Binding(msgspec.Struct, rename="pascal"):

@@ -7,6 +7,7 @@ container is read in a task of its own: Docker can hang on one container and ans
 import asyncio
 import json
 import math
+import re
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
@@ -138,6 +139,7 @@ class Follower:
         async with _client(settings.host) as docker:
             for retries in count():
                 try:
+                    await _choose_version(docker)
                     await self._follow(docker)
                 except httpx.HTTPError as error:
                     self._report(settings.host, error)
@@ -245,6 +247,15 @@ class Follower:
             inherited = self._inherited
             lifecycle.services = [inherited[it.id] for it in services if it.id in inherited]
         lifecycle.note_state(container, services, missed_events=missed_events)
+
+
+async def _choose_version(docker: httpx.AsyncClient) -> None:
+    """Use the daemon's own version of the API, which an upgrade of Docker may have changed."""
+    docker.base_url = docker.base_url.copy_with(path="/")
+    # A proxy before the socket may refuse the ping. The paths then have no version.
+    version = (await docker.get("/_ping")).headers.get("Api-Version", "")
+    if re.fullmatch(r"[0-9]+\.[0-9]+", version):
+        docker.base_url = docker.base_url.copy_with(path=f"/v{version}/")
 
 
 def _ids(listing: httpx.Response) -> set[str]:

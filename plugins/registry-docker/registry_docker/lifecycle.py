@@ -8,7 +8,8 @@ Docker's events can:
     docker kill    kill (9), die
     a crash        die, and with `--rm` also destroy
 
-No event has the value of `docker stop -t`. Until the exit, a stop looks like `docker kill -s TERM`.
+Nothing tells how long a stop may take: `docker stop -t` and the daemon's `default-stop-timeout` are
+not announced. So a container is stopping from its stop signal until it ends or starts again.
 """
 
 import math
@@ -26,8 +27,6 @@ from .container import Container
 CLEAN_CODES = (0, 130)
 #: The exit codes after SIGKILL and SIGTERM. If the events were missed, they count as a stop.
 STOP_CODES = (137, 143)
-#: The time that Docker gets to kill a container after its stop timeout.
-KILL_S = 2.0
 
 #: A container loops after this many crashes in a row.
 LOOP_CRASHES = 3
@@ -130,18 +129,18 @@ class Lifecycle:
     def has_failed(self) -> bool:
         if self.exited_s is None or self.is_dismissed or self.exit_code in CLEAN_CODES:
             return False
-        return self.exited_s > self._stopping_until_s()
+        return not self._has_stop_signal
 
     def changes_at_s(self, keep_failed_s: float) -> tuple[float, ...]:
         """Return when `listed` changes without a further event. The times may have passed."""
         if self.exited_s is None:
-            return self._stopping_until_s(), self.looping_until_s
+            return (self.looping_until_s,)
         return (self.exited_s + keep_failed_s,)
 
     def listed(self, now_s: float, keep_failed_s: float) -> list[SourcedService]:
         """Return the instances that belong in the catalog now."""
         if self.exited_s is None:
-            if now_s < self._stopping_until_s() or self.is_dismissed or self.is_removed:
+            if self._has_stop_signal or self.is_dismissed or self.is_removed:
                 return []
             return self._looping_services() if now_s < self.looping_until_s else self.services
         if now_s >= self.exited_s + keep_failed_s or not self.has_failed:
@@ -159,12 +158,10 @@ class Lifecycle:
             for it in self.services
         ]
 
-    def _stopping_until_s(self) -> float:
-        if self.container is None:
-            return -math.inf
-        config = self.container.config
-        asked_s = self.signalled_s.get(config.stop_signal_number)
-        return -math.inf if asked_s is None else asked_s + config.stop_timeout_s + KILL_S
+    @property
+    def _has_stop_signal(self) -> bool:
+        container = self.container
+        return container is not None and container.config.stop_signal_number in self.signalled_s
 
 
 def _number(attributes: Mapping[str, str], name: str) -> int:

@@ -202,8 +202,9 @@ def crashes(count: int, after_s: int) -> str:
         ({}, "kill=15 wait=30 die=143 stop", ""),
         ({}, "kill=15 die=143 stop start", ""),
         ({}, "kill=15 die=143 stop start read die=1", "critical"),
-        ({}, "kill=15 wait=13", "passing"),
-        ({}, "kill=15 wait=13 die=1", "critical"),
+        ({}, "kill=15 wait=600 read", ""),  # the daemon may have its own default-stop-timeout
+        ({}, "kill=15 wait=600 die=1", ""),
+        ({"StopTimeout": 5}, "kill=15 wait=600", ""),  # docker stop -t
         ({"StopTimeout": 60}, "kill=15 wait=59", ""),
         ({"StopTimeout": 60}, "unseen-start wait=1 kill=15 read", ""),
         ({"StopTimeout": 60}, "kill=15 die=0 stop wait=5 unseen-start read", "passing"),
@@ -240,12 +241,13 @@ def test_a_failure_is_told_from_a_stop(options: Json, story: str, expected: str)
 
 
 class Docker:
-    """Serves the three calls that the plugin makes, on a Unix socket."""
+    """Serves the calls that the plugin makes, on a Unix socket."""
 
     def __init__(self, path: str) -> None:
         self.path = path
         self.host = f"unix://{path}"
         self.containers: dict[str, Json] = {}
+        self.version = "1.52"
         self.hanging: set[str] = set()
         self._connections: set[asyncio.StreamWriter] = set()
         self._streams: list[asyncio.StreamWriter] = []
@@ -291,6 +293,12 @@ class Docker:
         self._connections.remove(writer)
 
     def _answer(self, path: str, writer: asyncio.StreamWriter) -> None:
+        if not path.startswith(f"/v{self.version}/"):
+            status = 200 if path == "/_ping" else 400
+            head = f"HTTP/1.1 {status} \r\nApi-Version: {self.version}\r\nContent-Length: 0"
+            writer.write(f"{head}\r\n\r\n".encode())
+            return
+        path = path.removeprefix(f"/v{self.version}")
         name = path.partition("?")[0].removeprefix("/containers/").removesuffix("/json")
         if path.startswith("/events?"):
             writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
@@ -353,6 +361,17 @@ async def test_instances_follow_the_events(docker: Docker) -> None:
         await healthy(agent, "10.0.0.1")
         assert len((await agent.http.get("/v1/agent/services")).json()) == 1
         assert agent.report("docker")["Errors"] == []
+
+
+async def test_the_version_of_the_api_follows_an_upgrade_of_docker(docker: Docker) -> None:
+    docker.run(web(1))
+    async with agent_of(section(docker.host)) as agent:
+        await healthy(agent, "10.0.0.1")
+        await docker.stop()
+        docker.version = "1.60"
+        docker.run(web(2))
+        await docker.start()
+        await healthy(agent, "10.0.0.1", "10.0.0.2")
 
 
 async def listed(agent: InProcessAgent, **expected: str) -> None:
