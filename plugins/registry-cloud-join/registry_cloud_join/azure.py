@@ -31,6 +31,8 @@ ARGUMENTS = (*sorted(BY_TAG), *sorted(BY_SCALE_SET), *VARIABLES, "endpoint")
 ENDPOINT = "https://management.azure.com"
 #: The newest version that lists the interfaces of scale sets.
 API_VERSION = "2018-10-01"
+#: The machines of such a scale set have ordinary interfaces, which the scale set does not list.
+FLEXIBLE = "for a Flexible scale set, tag its network interfaces, and give tag_name and tag_value"
 #: Short timeouts and no retries, since the agent retries the join itself.
 LIMITS = {"connection_timeout": TIMEOUT_S, "read_timeout": TIMEOUT_S, "retry_total": 0}
 
@@ -52,13 +54,13 @@ def discover(arguments: Arguments) -> list[str]:
     if not arguments["subscription_id"]:
         raise DiscoveryFailed("give subscription_id, or set ARM_SUBSCRIPTION_ID")
     tag = arguments.get("tag_name")
-    permission = (
-        "Network/networkInterfaces/read" if tag else "Compute/virtualMachineScaleSets/*/read"
-    )
-    with fails_with(
-        f"check the network, the credentials, and the permission Microsoft.{permission}"
-    ):
-        return [
+    remedy = "check the network, the credentials, and the permission Microsoft."
+    if tag:
+        remedy += "Network/networkInterfaces/read"
+    else:
+        remedy += f"Compute/virtualMachineScaleSets/*/read; {FLEXIBLE}"
+    with fails_with(remedy):
+        addresses = [
             address
             for page in _interface_pages(arguments)
             for interface in page["value"]
@@ -66,6 +68,9 @@ def discover(arguments: Arguments) -> list[str]:
             for each in interface["properties"].get("ipConfigurations", ())
             if (address := each["properties"].get("privateIPAddress"))
         ]
+    if not (addresses or tag):
+        raise DiscoveryFailed(f"the scale set lists no network interface; {FLEXIBLE}")
+    return addresses
 
 
 def _interface_pages(arguments: Arguments) -> Iterator[Any]:

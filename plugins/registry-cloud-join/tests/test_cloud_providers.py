@@ -234,6 +234,10 @@ def test_azure_scale_set_with_the_managed_identity(
         azure.discover(given)
     assert azure.discover({**given, "subscription_id": "s"}) == ["10.0.0.1"]
     assert stub.requests[-1].query["client_id"] == "assigned"
+    tls_stub.routes[f"/subscriptions/empty/{path}/networkInterfaces"] = {"value": []}
+    for flexible in "empty", "not-found":
+        with pytest.raises(DiscoveryFailed, match=r"Flexible .* tag_name"):
+            azure.discover({**given, "subscription_id": flexible})
 
 
 def test_k8s_pods_and_their_ports(tls_stub: Stub, files: dict[str, Any], tmp_path: Path) -> None:
