@@ -9,8 +9,10 @@ import msgspec
 from registry.hooks import Secret
 
 _LABEL_FIELDS = ("address", "port", "node", "id", "service")
-_SELECTOR = re.compile(r'[\w:]*\s*\{(?:[^{}"]|"(?:[^"\\]|\\.)*")*\}')
-_LABEL = re.compile(r'(\w+)\s*=~\s*"\$instances"')
+_STRING = r"""`[^`]*`|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*\'"""
+_SELECTOR = re.compile(rf"""[\w:]*\s*\{{(?:[^{{}}"'`]|{_STRING})*\}}""")
+#: Since Prometheus 3, a label's name may be quoted, as in `{"service.instance.id"=~"…"}`.
+_MATCHER = re.compile(rf"(\w+|{_STRING})\s*(=~|!~|!=|=)\s*({_STRING})|{_STRING}")
 
 
 class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -38,8 +40,15 @@ class Metric(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     def _selectors(self) -> list[tuple[str, str]]:
         """Return the query's selectors that use `$instances`, each with the label it compares."""
-        found = ((each, _LABEL.search(each)) for each in _SELECTOR.findall(self.query))
-        return [(each.strip(), label[1]) for each, label in found if label]
+        return [
+            (
+                selector.strip(),
+                label[1:-1] if re.fullmatch(r"\W[a-zA-Z_]\w*\W", label, re.ASCII) else label,
+            )
+            for selector in _SELECTOR.findall(self.query)
+            for label, operator, value in _MATCHER.findall(selector)
+            if operator == "=~" and value in ('"$instances"', "'$instances'")
+        ]
 
     @property
     def count_query(self) -> str:

@@ -109,6 +109,22 @@ async def test_partial_data_gives_no_verdict(stub, remark, is_whole):
             await judging
 
 
+@pytest.mark.parametrize(
+    ("selector", "label"),
+    [
+        ('{"http.requests", "service.instance.id"=~"$instances"}', '"service.instance.id"'),
+        ("""up{a="}", 'host.name' =~ '$instances'}""", "'host.name'"),
+        ('up{"instance"=~"$instances", path=~`/{id}`}', "instance"),
+    ],
+)
+async def test_a_label_may_be_quoted(stub: Stub, selector: str, label: str) -> None:
+    query = f"avg(rate({selector}[$window]))"
+    assert await verdict(stub, STEP, "0", "0", "1", query=query) == "pass"
+    (count,) = parse_qs(stub.requests[-1].body.decode())["query"]
+    own = selector.replace("$instances", "a:80")
+    assert count.startswith(f"count(count by ({label}) (count_over_time({own}[")
+
+
 async def test_each_instance_needs_data_to_pass_but_not_to_fail(stub: Stub) -> None:
     both = replace(STEP, instances=(A, B), others=())
     assert await verdict(stub, both, "0", "0", "2") == "pass"
