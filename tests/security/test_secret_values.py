@@ -90,15 +90,19 @@ def test_the_secret_of_a_release_is_in_no_file_log_or_snapshot(
     secret = os.urandom(12).hex()
     plain = os.urandom(12).hex()
     answers = []
-    for agent in world.agents:
-        release_files, body = with_secrets("pay", f"url: {plain}", password=secret)
+    for at, agent in enumerate(world.agents):
+        password = f"{secret}{at}"  # the same value would make no release
+        release_files, body = with_secrets("pay", f"url: {plain}", password=password)
         release_files["Files"]["pay/schema.json"] = '{"properties": {"pin": {"maxLength": 1}}}'
         agent.ok("PUT /v1/release/apply", body=release_files)
         refused = agent.send("PUT /v1/release/apply", body=with_secrets("pay", pin=secret)[1])
         assert refused.status == 400
         answers += [refused.text, agent.ok("PUT /v1/release/plan", body=body)]
         number = agent.ok("PUT /v1/release/apply", body=body)["Number"]
-        assert agent.ok("GET /v1/appconfig/pay", world.reader) == {"url": plain, "password": secret}
+        assert agent.ok("GET /v1/appconfig/pay", world.reader) == {
+            "url": plain,
+            "password": password,
+        }
         for path in (f"info/{number}", f"diff/{number}", "list", "overrides/pay", "status/pay"):
             answers.append(agent.ok(f"GET /v1/release/{path}"))
         answers.append(agent.ok("GET /v1/timeline?kind=release"))
