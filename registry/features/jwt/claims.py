@@ -12,6 +12,8 @@ from registry.values.text.quote import quote
 LIFETIME_S: Final = 150.0
 #: The default for how much the issuer's clock may differ from the leader's.
 CLOCK_SKEW_S: Final = 60.0
+#: Google documents both spellings for the claim `iss` of its tokens.
+_GOOGLE: Final = ("https://accounts.google.com", "accounts.google.com")
 
 
 class _Registered(msgspec.Struct, frozen=True):
@@ -61,9 +63,10 @@ def _time_error(token: _Registered, settings: JwtSettings, now_s: float) -> str 
 
 
 def _party_error(token: _Registered, settings: JwtSettings) -> str | None:
-    if settings.bound_issuer and token.iss != settings.bound_issuer:
+    issuers = _GOOGLE if token.iss in _GOOGLE else (token.iss,)
+    if settings.bound_issuer and settings.bound_issuer not in issuers:
         return "iss claim does not match the bound issuer"
-    if settings.discovery_url and token.iss != settings.discovery_url:
+    if settings.discovery_url and settings.discovery_url not in issuers:
         return "iss claim does not match the OIDCDiscoveryURL"
     audiences = {token.aud} if isinstance(token.aud, str) else set(token.aud)
     # A token for another recipient is rejected even if the method names no audience (4.1.3).

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.utils import base64url_encode
 
 from registry.features.jwt import key_sets
-from registry.features.jwt.claims import accepted_claims
+from registry.features.jwt.claims import accepted_claims, valid_claims
 from registry.features.jwt.fetching import DOCUMENT_BYTES_MAX
 from registry.features.jwt.key_sets import TTL_S, RemoteKeySet
 from registry.features.jwt.login import JwtLogin
@@ -110,6 +110,13 @@ def claims_of(claims: Any, config: dict[str, Any]) -> LoginClaims:
             "no iat or nbf claim.*NotBeforeLeeway",
         ),
         ({"boundissuer": "abc"}, {"iss": "abc"}, {"iss": "ab"}, "iss claim"),
+        (
+            {"BoundIssuer": "https://accounts.google.com"},
+            {"iss": "accounts.google.com"},
+            {"iss": "http://accounts.google.com"},
+            "iss claim",
+        ),
+        ({"BoundIssuer": "https://a.b"}, {"iss": "https://a.b"}, {"iss": "a.b"}, "iss claim"),
         ({"BoundAudiences": ["us"]}, {"aud": ["others", "us"]}, {}, "aud claim"),
     ],
 )
@@ -118,6 +125,16 @@ def test_times_issuer_and_audience(config: Any, good: Any, bad: Any, reason: str
     assert claims_of(usual | good, config) == WEB
     with pytest.raises(LoginRefused, match=reason):
         claims_of(usual | bad, config)
+
+
+def test_only_google_may_leave_out_the_scheme_of_its_discovery_url() -> None:
+    def validate(host: str) -> object:
+        settings = read_settings({"OIDCDiscoveryURL": f"https://{host}"})
+        return valid_claims(json.dumps({"iat": NOW, "iss": host}).encode(), settings, NOW)["iss"]
+
+    assert validate("accounts.google.com") == "accounts.google.com"
+    with pytest.raises(LoginRefused, match="iss claim"):
+        validate("login.example.com")
 
 
 def test_pointers_reach_nested_claims() -> None:
