@@ -10,7 +10,7 @@ from tools.docs.blocks import Block, recipe
 
 pytestmark = pytest.mark.campaign
 
-PACKAGES = {"web-1": ["nodejs"]}
+PACKAGES = {"web-1": ["nodejs", "default-jre-headless"]}
 
 
 def test_a_host_needs_no_python(hosts: Installation) -> None:
@@ -26,6 +26,26 @@ def test_a_server_returns_after_a_reboot(hosts: Installation) -> None:
     assert hosts.admin(on_b) == "reboot"
 
 
+def test_checks_in_node_js_and_java_run_under_the_unit(hosts: Installation) -> None:
+    web = hosts["web-1"]
+    programs = {
+        "node": ["node", "-e", "for (let i = 0; i < 1e7; i++); console.log('node has run')"],
+        "java": ["java", "-Xcomp", "-version"],
+    }
+    checks = [{"name": name, "args": args, "interval": "5s"} for name, args in programs.items()]
+    service = {
+        "name": "compiled",
+        "checks": checks,
+        "token": hosts.token("-service-identity=compiled"),
+    }
+    settings = {"enable_local_script_checks": True, "service": service}
+    web.write("/etc/registry.d/compiled.json", json.dumps(settings))
+    hosts.restart([web])
+    passing = "registry watch -type=service -service=compiled -passingonly=true"
+    assert "Runtime Environment" in hosts.wait_for(passing, "node has run")
+    web.run("rm /etc/registry.d/compiled.json")
+
+
 def edit_unit(host: Host, lines: Block) -> None:
     """Do what `systemctl edit registry` does."""
     host.write(f"/etc/systemd/system/registry.service.d/{lines.marks['hosts']}.conf", lines.text)
@@ -37,7 +57,6 @@ def test_a_drop_in_gives_scripts_what_the_unit_forbids(hosts: Installation) -> N
     scripts = {
         "write": "touch /mnt/backups/file",
         "pgrep": "pgrep -x sshd",
-        "node": "node -e 'for (let i = 0; i < 1e7; i++);'",
     }
     checks = [
         {"name": name, "args": ["sh", "-c", f"{script} || exit 1"], "interval": "1s"}
