@@ -17,6 +17,7 @@ from registry.agent.snapshot_file import is_consul_state, spool, unpack_archive
 from registry.app.plugins import load_all
 from registry.builtins import from_all_features, register_state
 from registry.errors import Corrupt
+from registry.http.endpoints.kv import entry_json
 from registry.http.schemas.catalog_objects import show_record
 from registry.runtime.background import Unthrottled
 from registry.state import kv
@@ -62,6 +63,13 @@ class SnapshotRow(NamedTuple):
             return _record(_tables()[self.table].decode(self.value))
         except msgspec.MsgspecError as error:
             raise Corrupt(f"cannot read a row of the type {self.type}: {error}") from error
+
+    def as_entry(self) -> Any:
+        """Return a row of the type "KVS" as the API shows a key. Raises `Corrupt`."""
+        try:
+            return msgspec.json.decode(entry_json(self.key, kv.decode_entry(self.value)))
+        except msgspec.MsgspecError as error:
+            raise Corrupt(f"cannot read the key {self.name}: {error}") from error
 
 
 def read_state(archive: IO[bytes], state: IO[bytes]) -> ConsulReport | None:

@@ -3,6 +3,7 @@
 import base64
 import binascii
 import re
+import sys
 from typing import Any
 
 from registry.cli.command import (
@@ -14,9 +15,10 @@ from registry.cli.command import (
     fails_as,
     read_data,
 )
-from registry.cli.output import one_line, print_json, say_bytes
+from registry.cli.output import one_line, print_json, say_bytes, warn
 from registry.client import Response, key_path
 from registry.values.text.goflags import Flag, switch, unsigned
+from registry.values.text.quote import quote
 
 MISSING_KEY = "Error! Missing KEY argument"
 
@@ -238,22 +240,49 @@ def delete(call: Invocation) -> None:
     "kv export [options] [KEY_OR_PREFIX]",
     EXACT,
     switch("partial", "Export what the token can read, even if that is not everything."),
+    Flag(
+        "snapshot",
+        "Read this snapshot of the registry or of Consul, and ask no agent.",
+        default="",
+        metavar="file",
+    ),
 )
 def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the
     token cannot read all of it.
+
+    $ registry kv export -snapshot=backup.snap shop/ >shop.json
     """
     from registry.values.watch_types import (
         encode,  # imported here, because `kv get` does not need it
     )
 
+    read = _saved_entries if "snapshot" in call.flags.given else _present_entries
+    exported = [_exported(entry) for entry in read(call, _only_key(call, needed=False))]
+    print(encode(exported, indent="\t"))
+
+
+def _present_entries(call: Invocation, prefix: str) -> list[Any]:
     call.warns_of_filter = call["partial"]
-    found = _get(call, _only_key(call, needed=False), {"recurse": True})
+    found = _get(call, prefix, {"recurse": True})
     if found.incomplete and not call["partial"]:
         remedy = "use a token that may read the whole prefix, or -partial"
         raise CommandError(f"Error! Nothing was exported: {found.incomplete}; {remedy}")
-    exported = [_exported(entry) for entry in _rows(found)]
-    print(encode(exported, indent="\t"))
+    return _rows(found)
+
+
+def _saved_entries(call: Invocation, prefix: str) -> list[Any]:
+    if not call["snapshot"]:
+        raise CommandError("Error! -snapshot needs the name of a file")
+    if sys.platform == "win32":
+        raise CommandError("Error! -snapshot does not work on Windows")
+    # Imported here, because it loads the state machine.
+    from registry.cli.commands.snapshot_content import saved_entries
+
+    if not (entries := saved_entries(call["snapshot"], prefix)):
+        hint = "`registry snapshot inspect -kvdetails` lists its prefixes"
+        warn(f"Warning! The snapshot has no key that begins with {quote(prefix)}; {hint}")
+    return entries
 
 
 def _exported(entry: dict[str, Any]) -> dict[str, Any]:

@@ -128,6 +128,17 @@ def _print_record(kind: str, data: Any) -> None:
     print(json.dumps({"Data": data, "Type": kind}, separators=(",", ":")))
 
 
+def saved_entries(path: str, prefix: str) -> list[Any]:
+    """Return the keys below a prefix in a snapshot file, as `/v1/kv` would show them.
+
+    Records of Consul that a restore would refuse do not matter, because keys do not depend on them.
+    """
+    start = prefix.encode("utf-8", "surrogateescape")
+    with _verified(path) as (archive, _), fails_as(_UNREADABLE), _state(archive) as (rows, _):
+        found = [row for row in rows if row.type == "KVS" and row.key.startswith(start)]
+        return [row.as_entry() for row in sorted(found, key=lambda row: row.key)]
+
+
 @contextmanager
 def _verified(path: str) -> Iterator[tuple[BinaryIO, dict[str, Any]]]:
     """Yield the verified file at offset 0, and its metadata."""

@@ -166,7 +166,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "keyring": ("format install list list-primary local-only relay-factor remove use",
                 CLIENT_FLAGS),
     "kv delete": ("all cas exact modify-index reason recurse", SERVER_FLAGS),
-    "kv export": ("exact partial", SERVER_FLAGS),
+    "kv export": ("exact partial snapshot", SERVER_FLAGS),
     "kv get": ("base64 detailed exact format keys recurse separator", SERVER_FLAGS),
     "kv history": ("at exact format limit recurse since until", SERVER_FLAGS),
     "kv import": ("prefix", SERVER_FLAGS),

@@ -229,3 +229,55 @@ def test_inspect_a_snapshot_of_consul(cli: RunCommand, tmp_path: Path) -> None:
     assert [(each["Count"], each["Names"]) for each in report["Refused"]] == [(1, ["m"])]
     assert 'cannot restore it: auth methods ("m")' in err
     assert cli("snapshot", "decode", "a").status == 1
+
+
+def test_a_prefix_of_a_snapshot_is_exported_as_the_agent_did(
+    registry: RunCommand, cli: RunCommand, agent: AgentProcess
+) -> None:
+    values = {"a": b"\x00\xff<\n", "empty/": b"", "%FF": b"odd", "b%20c": b"1", "%C3%A4": b"2"}
+    for name, value in values.items():
+        agent.client.request("PUT", f"/v1/kv/saved/{name}?flags={2**64 - 1}", body=value)
+    agent.client.kv_put("saved-too", b"outside")
+    exported = registry("kv", "export", "saved/").out
+    assert len(json.loads(exported)) == len(values)
+    assert registry("snapshot", "save", "back.snap").status == 0
+    assert registry("kv", "delete", "-recurse", "saved/").status == 0
+    for prefix in ("saved/", "/saved/"):
+        words = "kv", "export", "-http-addr=127.0.0.1:1", "-snapshot=back.snap", prefix
+        assert cli(*words) == (0, exported, "")
+    assert registry("kv", "import", exported).status == 0
+    assert registry("kv", "export", "saved/").out == exported
+
+
+def test_keys_are_exported_from_a_snapshot_of_consul_that_cannot_be_restored(
+    cli: RunCommand, tmp_path: Path
+) -> None:
+    records = [key("a/2", None), key("b"), key("a/1", Flags=7), (27, {"Name": "m", "Type": "x"})]
+    write_records(tmp_path / "consul.snap", records)
+    status, out, err = cli("kv", "export", "-snapshot=consul.snap", "a/")
+    expected = [
+        {"key": "a/1", "flags": 7, "value": "dg=="},
+        {"key": "a/2", "flags": 0, "value": ""},
+    ]
+    assert (status, json.loads(out), err) == (0, expected, "")
+    assert len(json.loads(cli("kv", "export", f"-snapshot={OF_CONSUL}").out)) == 8
+    status, out, err = cli("kv", "export", "-snapshot=consul.snap", "c/")
+    assert (status, out, 'no key that begins with "c/"' in err) == (0, "[]\n", True)
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("", "needs the name of a file"),
+        ("missing", "Error opening snapshot file"),
+        ("cut", "Error verifying snapshot"),
+        ("no-state", "Error reading the state"),
+    ],
+)
+def test_a_bad_snapshot_exports_nothing(
+    cli: RunCommand, tmp_path: Path, name: str, text: str
+) -> None:
+    (tmp_path / "cut").write_bytes(OF_CONSUL.read_bytes()[:200])
+    snapshot(tmp_path / "no-state")
+    status, out, err = cli("kv", "export", f"-snapshot={name}", "a/")
+    assert (status, out, text in err, err.count("\n")) == (1, "", True, 1)
