@@ -1,6 +1,7 @@
 """The records of the services and checks of this node. `local` owns them, `checks` runs them."""
 
 import zlib
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import msgspec
@@ -87,6 +88,9 @@ class LocalCheck:
     wanted_since: float | None = None
     #: Tells the task of a check with an interval that `wanted_since` has changed.
     wakeup: Wakeup | None = None
+    #: Set while the service restarts. A result that is worse than the status then does not count,
+    #: and this function gets its output.
+    excuse: Callable[[str], None] | None = None
     #: A hash of what the check tests, without its intervals, thresholds and descriptions.
     probe: int = field(init=False)
 

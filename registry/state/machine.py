@@ -49,7 +49,7 @@ from registry.state.backup.restore import Restores, SwitchState, parse_switch
 from registry.state.base import Command, Query, Refused, Transaction, WriteOrigin
 from registry.state.bounds import bounds_decoder, length_error
 from registry.state.catalog import commands as catalog_commands
-from registry.state.catalog import coordinates, health, history, summaries
+from registry.state.catalog import coordinates, health, history, restarts, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
@@ -86,6 +86,7 @@ SCHEMA: Final = Schema(
     health,
     history,
     summaries,
+    restarts,
     coordinates,
     operator,
     authority,

@@ -32,6 +32,12 @@ SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 RESTART_PREFIX = "_restart:"
 RESTART_NAME = "Restart check"
 RESTART_REASON = "restarting with a new configuration"
+#: The endpoint with which an agent keeps the check for a service that the caller did not register,
+#: and the time after which it takes a silent caller for dead.
+RESTART_PATH = "/v1/agent/service/restart"
+RESTART_LEASE_S = 10.0
+#: In the response of `/v1/agent/service/ID`, it says that a file of the agent defines the service.
+FROM_FILE_HEADER = "X-Registry-From-File"
 
 
 def is_maintenance_id(check_id: str) -> bool:

@@ -23,7 +23,7 @@ from registry.errors import RegistryError
 from registry.hooks import CheckResult
 from registry.redaction import redact_url
 from registry.runtime.supervisor import OnFailure, current_supervisor
-from registry.values.catalog import CRITICAL, WARNING
+from registry.values.catalog import CRITICAL, PASSING, WARNING
 from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import SECOND
 
@@ -50,6 +50,8 @@ FOLLOW_RETRY_SECONDS = 10.0
 OVERLOAD_RETRY_S = 1.0
 #: Shortest pause before a run ahead of schedule, so that the service has time to apply a change.
 EARLY_RUN_S = 5.0
+#: The pause before such a run while the service is out of discovery for a restart.
+RESTART_RUN_S = 1.0
 
 Job = Callable[[], Coroutine[None, None, None]]
 
@@ -166,7 +168,14 @@ async def run_check(
         logger.debug("Check status updated: check=%s status=%s", definition.id, result.status)
         counters = progress.successes, progress.failures
         progress.passed_at = None if result.status == CRITICAL else began
-        if (counted := counted_result(check, result)) is not None:
+        if (
+            check.excuse
+            and check.status != CRITICAL
+            and result.status not in (PASSING, check.status)
+        ):
+            progress.passed_at = None
+            check.excuse(result.output)
+        elif (counted := counted_result(check, result)) is not None:
             report(counted)
         progress.ran_at = clock.monotonic() - head_start_s
         ran(counters != (progress.successes, progress.failures))
@@ -186,7 +195,8 @@ async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:
     while True:
         due = start + pause_s
         if (since := check.wanted_since) is not None:
-            due = min(due, max(start, since) + max(EARLY_RUN_S, (start - since) / 4))
+            early_s = RESTART_RUN_S if check.excuse else max(EARLY_RUN_S, (start - since) / 4)
+            due = min(due, max(start, since) + early_s)
         due = round(due / TICK_S) * TICK_S
         if not await wakeup.wait(max(0.0, due - clock.monotonic())):
             return due

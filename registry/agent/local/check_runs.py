@@ -237,6 +237,11 @@ class CheckRuns:
         limit = self._records.config.check_output_max_size
         return min(definition.output_max_size or limit, limit)
 
+    def set_output(self, check: LocalCheck, output: str) -> None:
+        """Give a check the output of a run, and keep its status."""
+        limit = self.output_bytes_max(check.definition) + _WORDS_BYTES_MAX
+        self.set_state(check, check.status, capped(output, limit))
+
     def set_state(self, check: LocalCheck, status: str, output: str) -> None:
         """Set a check's status and output. Syncs of output-only changes are rate limited."""
         if self._records.config.discard_check_output:

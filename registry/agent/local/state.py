@@ -42,6 +42,7 @@ from registry.agent.local.preparing import (
     validate_script_rules,
 )
 from registry.agent.local.record_index import RecordIndex
+from registry.agent.local.restarts import Restarts
 from registry.agent.outbound.dialer import client_tls
 from registry.agent.protocols import Backend, PermissionsSource
 from registry.agent.records import (
@@ -116,6 +117,7 @@ class LocalState(RecordIndex):
         self.files = FileDefinitions(
             self, self._installer, self.runs, check_types, self._persistence, self._changes.lock
         )
+        self.restarts = Restarts(self, self._installer, self.runs, self._changes.lock)
         #: While it is set, registrations and their removals raise `Unavailable`.
         self.is_held = self._changes.is_held
         #: Whether a check lost its state in the restart, so that the catalog may wrongly show it as
@@ -200,6 +202,7 @@ class LocalState(RecordIndex):
                 group.create_task(supervise(self.runs.run))
                 group.create_task(supervise(partial(deregister_critical, self)))
                 group.create_task(supervise(self.runs.states.run))
+                group.create_task(supervise(self.restarts.run))
                 erase = partial(self._persistence.erase_old_values, self.clock)
                 group.create_task(supervise(erase))
         finally:

@@ -48,7 +48,9 @@ def render(call: Invocation) -> None:
     if not (app := call.only_argument("APP")):
         raise UsageError("Missing APP argument")
     options.validate_render(call)
-    instance = options.instance_of(call, app, follows=call["follow"])
+    instance = options.instance_of(
+        call, app, _say, follows=call["follow"], always_reports=call["report"]
+    )
     target = options.target_of(call, None, _say, starts_program=False)
     sidecar = _sidecar(call, target, instance)
     if call["follow"]:
@@ -89,7 +91,8 @@ def run(call: Invocation) -> int:
     """Runs a program with the configuration of an application, in files or in variables:
     db.pool.size becomes DB_POOL_SIZE. A release sets only the variables that -env or -env-prefix
     allow. After each change, the program is restarted or reloaded. The exit status is the
-    program's. With -instance, it reports the release that the program runs.
+    program's. With -instance, it reports the release that the program runs, and takes that instance
+    out of discovery around each restart.
 
     $ registry appconfig exec web -profile=prod -env='DB_*' -register -port=8080 -- ./server
     $ registry appconfig exec web -env='DB_*' -register -service=web-worker -instance=w1 -- ./work
@@ -102,7 +105,7 @@ def run(call: Invocation) -> int:
     allowed = [pattern for each in call["env"] for pattern in each]
     wants_variables = allowed or call["env-prefix"] or not (call["out"] or call["file"])
     rules = VariableRules(allowed, call["env-prefix"], base) if wants_variables else None
-    instance = options.instance_of(call, app, follows=not call["once"])
+    instance = options.instance_of(call, app, _say, follows=not call["once"])
     target = options.target_of(call, rules, _say, starts_program=True)
     sidecar = _sidecar(call, target, instance)
     with _exit_on_sigterm(128 + signal.SIGTERM):
@@ -126,7 +129,7 @@ def _supervise(
 
     name = call.flags.trailing[0]
     heartbeat = _heartbeat(instance)
-    has_callers = instance.service is not None and heartbeat is None
+    has_restarts = instance.service is not None or (instance.id and instance.follows)
     events: Events = Events()
     supervisor = Supervisor(
         call.flags.trailing,
@@ -138,7 +141,7 @@ def _supervise(
         say=_say,
         on_running=sidecar.reporter.runs,
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
-        discovery=Restarts(instance, call["drain"] / 1e9, _say) if has_callers else None,
+        discovery=Restarts(instance, call["drain"] / 1e9, _say) if has_restarts else None,
         on_alive=on_alive,
         on_trial=lambda: target.on_trial,
     )
@@ -173,7 +176,6 @@ def _reload_signal(call: Invocation, instance: Instance) -> int:
 
 
 def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
-    call.warns_of_filter = False  # the agent hides only the checks of other services
     parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
     if call["cache"] != "off" and not target.prints:

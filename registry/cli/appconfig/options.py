@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from registry.cli.appconfig.reporting import Instance, Registration
+from registry.cli.appconfig.reporting import Instance, Registration, id_registered_for
 from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import NEW_FILES, Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
@@ -85,7 +85,8 @@ SHARED = (
     _text("cache-dir", "path", "Default: REGISTRY_CACHE_DIR, or ~/.cache/registry-appconfig"),
     switch(
         "register",
-        "Keep the instance registered. Needs -port or -health, or else -instance and -service.",
+        "Keep the instance registered, unless somebody else has registered it. Needs -port or "
+        "-health, or else -instance and -service.",
     ),
     _text("service", "name", "The service of the registered instance; default: APP."),
     Flag("port", "The port of the registered instance.", integer, 0),
@@ -110,9 +111,7 @@ EXEC = (
         patterns,
     ),
     Flag("env-prefix", "Set all other variables with this prefix, such as APP_.", namespace, ""),
-    duration_flag(
-        "drain", "With -register: time from leaving discovery to the stop signal; default 2s.", 2
-    ),
+    duration_flag("drain", "Time from leaving discovery to the stop signal; default 2s.", 2),
     duration_flag("grace", "Time for the program to exit before it is killed; default 10s.", 10),
     Flag(
         "stop-signal", "The signal that stops the program; default TERM.", _signal, signal.SIGTERM
@@ -123,7 +122,11 @@ EXEC = (
         _signal,
         0,
     ),
-    switch("once", "Do not restart or signal the program when its configuration changes."),
+    switch(
+        "once",
+        "Do not restart or signal the program when its configuration changes. With -instance, it "
+        "gets that instance's values, and neither reports nor leaves discovery.",
+    ),
     switch("pristine", "Do not pass on other environment variables."),
 )
 
@@ -150,7 +153,14 @@ def validate_exec(call: Invocation) -> None:
         raise UsageError("Give -reload or -reload-signal, not both")
 
 
-def instance_of(call: Invocation, app: str, *, follows: bool) -> Instance:
+def instance_of(
+    call: Invocation,
+    app: str,
+    say: Callable[[str], None],
+    *,
+    follows: bool,
+    always_reports: bool = False,
+) -> Instance:
     _need(call, "port address health service", "register")
     if call["register"] and not (
         call["port"] or call["health"] or (call["instance"] and call["service"])
@@ -159,13 +169,17 @@ def instance_of(call: Invocation, app: str, *, follows: bool) -> Instance:
             "-register needs -port or -health. For a program without a port, such as a worker, "
             "give -instance=ID and -service=NAME, and list NAME in the manifest's rollout.services"
         )
+    call.warns_of_filter = False  # the agent hides only other services and their checks
     name = call["instance"]
     service = None
     if call["register"]:
-        name = name or f"{app}-{socket.gethostname()}-{call['port']}"
         service = _service(call, app)
+        name = name or id_registered_for(call.client, service)
+        name = name or f"{app}-{socket.gethostname()}-{call['port']}"
     profiles = [profile for each in call["profile"] for profile in each.split(",") if profile]
-    return Instance(call.client, app, profiles, name, call["node"], service, follows)
+    return Instance(
+        call.client, app, profiles, name, call["node"], service, follows, say, always_reports
+    )
 
 
 def _service(call: Invocation, app: str) -> Registration:

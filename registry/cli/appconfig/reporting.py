@@ -1,5 +1,6 @@
 """Registers an instance, and reports to the agent which configuration release it runs."""
 
+import enum
 import random
 import threading
 import uuid
@@ -16,7 +17,7 @@ from registry.cli.command import without_unset
 from registry.client import Client, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
-from registry.values.catalog import CRITICAL, PASSING, RESTART_PREFIX
+from registry.values.catalog import CRITICAL, FROM_FILE_HEADER, PASSING, RESTART_PREFIX, fold
 from registry.values.text.durations import SECOND
 
 #: How often a report is repeated, since a restore or the removal of the node silently drops it.
@@ -24,6 +25,8 @@ REPEAT_S = 60.0
 #: The check's notes are this prefix and a random id. They tell our registration from that of
 #: another process with the same service id.
 NOTES_PREFIX = "Registration "
+#: The time limit for a lookup that the start of the program waits for.
+_LOOKUP_S = 5.0
 #: A heartbeat expires after two intervals and this time.
 _HEARTBEAT_SLACK_NS = 10 * SECOND
 _HAS_EXITED = {"Status": CRITICAL, "Output": "The program has exited."}
@@ -31,6 +34,15 @@ _UNKNOWN_INSTANCE = (
     "this instance takes no part in rollouts: it is not registered, or its service is neither "
     "named like the application nor listed in the manifest's rollout.services"
 )
+
+
+class _Owner(enum.Enum):
+    """Who has registered the service with an instance's id."""
+
+    NOBODY = enum.auto()
+    WE = enum.auto()
+    PEER = enum.auto()  # another sidecar, or the Python client; the newest process takes the id
+    OTHER = enum.auto()  # a file, a plugin or a person; a sidecar never changes this service
 
 
 class Report(NamedTuple):
@@ -81,7 +93,8 @@ class Registration:
 class Instance:
     """The service instance of the program. Without an `id`, nothing is sent to the agent.
 
-    `service` is its definition, if the sidecar registers it. Methods raise `RegistryError`.
+    `service` is its definition, if the sidecar is to register it. A sidecar that does not follow
+    changes reports only for an instance that it has registered. Methods raise `RegistryError`.
     """
 
     client: Client
@@ -91,10 +104,14 @@ class Instance:
     node: str
     service: Registration | None
     follows: bool
+    say: Callable[[str], None] = lambda text: None
+    #: Whether the report is sent although the sidecar neither follows nor registers.
+    always_reports: bool = False
     #: During a restart, the checks that are registered in place of the service's usual check.
     _restart_checks: list[dict[str, Any]] | None = None
     _is_wanted: bool = False
     _is_registered: bool = False
+    _has_yielded: bool = False  # whether the id belonged to another's service at the last look
     _mutex: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -102,11 +119,17 @@ class Instance:
         """The query parameters with which this instance reads its configuration."""
         return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
 
+    @property
+    def is_guest(self) -> bool:
+        """Whether somebody else has registered the instance, as far as is known."""
+        return self.service is None or self._has_yielded
+
     def register(self) -> None:
         """Register the instance. If the agent is down or forgets it, the next report retries."""
         self._is_wanted = self.service is not None
         try:
-            self._keep_registered()
+            with self._mutex:
+                self._keep_registered()
         except RegistryError as error:
             if not is_outage(error):
                 raise
@@ -114,7 +137,7 @@ class Instance:
     def deregister(self) -> None:
         with self._mutex:
             was_wanted, self._is_wanted = self._is_wanted, False
-            if was_wanted and self._is_own(self.checks()):
+            if was_wanted and self._owner() is _Owner.WE:
                 path = key_path("/v1/agent/service/deregister", self.id)
                 self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
 
@@ -134,17 +157,17 @@ class Instance:
         """
         with self._mutex:
             self._restart_checks = checks
-            known = self.checks()
-            is_ours = self._is_wanted and self._is_own(known)
+            is_ours = self._is_wanted and self._owner() in (_Owner.WE, _Owner.NOBODY)
             if is_ours:
-                self._put(known)
+                self._put(self.checks())
+            else:
+                self._restart_checks = None
             return is_ours
 
     def beat(self, is_running: bool) -> None:
         """Renew or fail the heartbeat, unless the instance is no longer ours."""
-        self._keep_registered()
         with self._mutex:
-            if self._is_wanted and self._is_own(self.checks()):
+            if self._keep_registered():
                 body = {"Status": PASSING} if is_running else _HAS_EXITED
                 path = key_path("/v1/agent/check/update", f"service:{self.id}")
                 self.client.put(path, json_body=body, timeout=RESPONSE_S)
@@ -153,7 +176,11 @@ class Instance:
         """Send a report. Returns False if the application has no such instance."""
         if not self.id:
             return True
-        self._keep_registered()
+        with self._mutex:
+            is_own = self._keep_registered()
+        # A one-time run, such as a check, would replace the report of the instance's own program.
+        if not (is_own or self.follows or self.always_reports):
+            return True
         fields = {
             "Instance": self.id,
             "Node": self.node,
@@ -170,10 +197,15 @@ class Instance:
         response = self.client.put(path, json_body=body, timeout=RESPONSE_S)
         return "x-registry-waiting" not in response.headers
 
-    def _keep_registered(self) -> None:
-        with self._mutex:
-            if self._is_wanted and not (self._is_registered and self._is_known()):
-                self._put(self.checks())
+    def _keep_registered(self) -> bool:
+        """Register the instance if that is due, and return whether it is ours. Needs the mutex."""
+        if not self._is_wanted:
+            return False
+        owner = self._owner()
+        if owner is _Owner.NOBODY or not (owner is _Owner.OTHER or self._is_registered):
+            self._put(self.checks())
+            return True
+        return owner is _Owner.WE
 
     def _put(self, known: dict[str, Any]) -> None:
         service = self.service
@@ -197,16 +229,48 @@ class Instance:
             path = key_path("/v1/agent/check/deregister", self.restart_id)
             self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
         self._is_registered = True
+        self._has_yielded = False
 
-    def _is_own(self, checks: dict[str, Any]) -> bool:
-        """Whether the registration is still ours, and no other process has taken over the id."""
+    def _owner(self) -> _Owner:
+        """Ask the agent who has registered our id, and say so once if it is another's service."""
         assert self.service is not None
-        notes: str = checks.get(f"service:{self.id}", {}).get("Notes", "")
-        return not notes.startswith(NOTES_PREFIX) or notes == self.service.notes
-
-    def _is_known(self) -> bool:
+        if not self._is_registered:  # look into the list, because the agent logs a 404 as an error
+            ids = self.client.get("/v1/agent/services", timeout=RESPONSE_S).json()
+            if fold(self.id) not in map(fold, ids):
+                return _Owner.NOBODY
         path = key_path("/v1/agent/service", self.id)
-        return self.client.get(path, accept=(200, 404), timeout=RESPONSE_S).status == 200
+        found = self.client.get(path, accept=(200, 404), timeout=RESPONSE_S)
+        if found.status == 404:
+            return _Owner.NOBODY
+        is_filed = FROM_FILE_HEADER.lower() in found.headers
+        notes = _notes_of(self.checks(), found.json()["ID"])
+        was_yielding = self._has_yielded
+        self._has_yielded = is_filed or not notes.startswith(NOTES_PREFIX)
+        if not self._has_yielded:
+            return _Owner.WE if notes == self.service.notes else _Owner.PEER
+        if not was_yielding:
+            by = "a file of the agent" if is_filed else "somebody else"
+            self.say(
+                f"{by} has registered {self.id}, so -register acts as -instance={self.id}: "
+                "the service keeps its own port, tags and checks"
+            )
+        return _Owner.OTHER
+
+
+def id_registered_for(client: Client, service: Registration) -> str:
+    """Return the id under which somebody else has registered this name, address and port, or ""."""
+    with suppress(RegistryError):
+        wanted = service.name, service.address, service.port
+        known = client.get("/v1/agent/services", timeout=_LOOKUP_S).json().values()
+        ids = [it["ID"] for it in known if (it["Service"], it["Address"], it["Port"]) == wanted]
+        if len(ids) == 1 and service.port:
+            checks = client.get("/v1/agent/checks", timeout=_LOOKUP_S).json()
+            return "" if _notes_of(checks, ids[0]).startswith(NOTES_PREFIX) else ids[0]
+    return ""
+
+
+def _notes_of(checks: dict[str, Any], service_id: str) -> str:
+    return str(checks.get(f"service:{service_id}", {}).get("Notes", ""))
 
 
 class Reporter:

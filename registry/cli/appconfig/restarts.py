@@ -1,10 +1,14 @@
 """Keeps an instance out of service discovery while `appconfig exec` restarts its program.
 
-The instance stays registered, so a rollout sees no departure. It gets a second check, the restart
-check, which is critical from before the old program is stopped until the new program passes it.
-Meanwhile the instance's usual check tolerates failures for the grace time, so that it ends no
-session and raises no alarm. The agent runs both checks, so a failed restart turns critical even if
-this process is killed. Agents and servers of every version understand these requests.
+The instance stays registered, so a rollout sees no departure. It gets a further check, the restart
+check, which is critical from before the old program is stopped until the new program is ready.
+
+If this process has registered the instance, the restart check is a copy of its usual check, which
+meanwhile tolerates failures for the grace time, so that it ends no session and raises no alarm. The
+agent runs both checks, so a failed restart turns critical even if this process is killed.
+
+The checks of another's service are not ours to change or to copy. So the agent keeps its restart
+check (`registry.agent.local.restarts`), and is only told when the program stops and starts.
 
 Maintenance mode would not do: a rollout takes it for a departure, and it belongs to the operator.
 """
@@ -19,11 +23,17 @@ from contextlib import suppress
 from typing import Any, Final
 
 from registry.cli.appconfig.reporting import Instance
-from registry.cli.appconfig.source import is_outage
-from registry.client import key_path
+from registry.cli.appconfig.source import RESPONSE_S, is_outage
+from registry.client import ApiError, key_path
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
-from registry.values.catalog import CRITICAL, RESTART_NAME, RESTART_REASON
+from registry.values.catalog import (
+    CRITICAL,
+    RESTART_LEASE_S,
+    RESTART_NAME,
+    RESTART_PATH,
+    RESTART_REASON,
+)
 from registry.values.text.durations import SECOND, parse_duration
 
 #: The grace time until a rollout of the application has told its own.
@@ -35,6 +45,8 @@ _INTERVAL_S: Final = 1.0
 _ANSWER_S: Final = 1.0
 #: The time limit for fetching the grace time. The restart goes on meanwhile.
 _TERMS_S: Final = 5.0
+#: How often the agent is told that the program of another's service is still stopping.
+_RENEWAL_S: Final = RESTART_LEASE_S / 4
 
 
 class _Phase(enum.Enum):
@@ -60,6 +72,8 @@ class Restarts:
         self._answer = 0, False
         #: The output of the restart check, while the new program fails it.
         self._failure = ""
+        self._has_started = False
+        self._refusal = ""  # as last said
         threading.Thread(target=self._run, name="restarts", daemon=True).start()
 
     def leave(self, then: Callable[[], None], *, is_final: bool) -> None:
@@ -70,7 +84,10 @@ class Restarts:
 
     def rejoin(self) -> None:
         with self._changed:
-            if self._wanted is not _Phase.SERVING:  # a program that has crashed did not leave
+            # A program that has crashed did not leave. Before the first start, our predecessor may.
+            may_be_out = self._instance.is_guest and not self._has_started
+            self._has_started = True
+            if may_be_out or self._wanted is not _Phase.SERVING:
                 self._enter(_Phase.STARTING)
 
     def _enter(self, phase: _Phase) -> int:
@@ -107,11 +124,11 @@ class Restarts:
             pause_s = None
             try:
                 if not is_sent:
-                    is_ours = self._send(phase)
-                    self._note_answer(turn, has_effect=is_ours)
-                    if not is_ours:
+                    is_sent = self._send(phase)
+                    if not is_sent:
+                        pause_s = self._send_as_guest(phase, turn)
                         continue
-                    is_sent = True
+                    self._note_answer(turn, has_effect=True)
                     if phase is _Phase.STOPPING and self._has_new_grace():
                         self._send(phase)
                 if phase is _Phase.STARTING and not self._has_passed(turn):
@@ -119,7 +136,8 @@ class Restarts:
             except RegistryError as error:
                 self._note_answer(turn, has_effect=is_sent)
                 if not failures:
-                    verb = "deregister" if phase is _Phase.ENDING else "update the checks of"
+                    is_removal = phase is _Phase.ENDING and not self._instance.is_guest
+                    verb = "deregister" if is_removal else "update the checks of"
                     self._say(f"cannot {verb} the instance: {error}")
                 failures += 1
                 pause_s = retry_pause_s(failures, random.Random(), is_outage=is_outage(error))
@@ -130,16 +148,55 @@ class Restarts:
             self._changed.notify_all()
 
     def _send(self, phase: _Phase) -> bool:
-        """Tell the agent about a phase. Returns False if the instance is no longer ours."""
+        """Tell the agent about a phase. Returns False unless the instance is ours, with callers."""
         instance = self._instance
+        if instance.service is None or instance.service.has_heartbeat:
+            return False
         if phase is _Phase.ENDING:
             instance.deregister()
-            return True
+            return not instance.is_guest
         is_ours = instance.set_restart_checks(self._checks(phase))
         if is_ours and phase is _Phase.STOPPING:
             # A replaced check keeps its status, and the last restart may just have passed.
             instance.client.put(key_path("/v1/agent/check/fail", instance.restart_id))
         return is_ours
+
+    def _send_as_guest(self, phase: _Phase, turn: int) -> float | None:
+        """Tell the agent about a phase of another's service. Return when to repeat that."""
+        instance = self._instance
+        has_left = False
+        if instance.is_guest and instance.follows:
+            if phase is _Phase.STARTING:
+                self._tell_start()
+            elif phase is not _Phase.SERVING:
+                has_left = self._tell_stop(is_renewal=self._answer == (turn, True))
+        with self._changed:
+            self._note_answer(turn, has_effect=has_left)
+            if self._turn == turn and phase is _Phase.STARTING:
+                self._wanted = _Phase.SERVING  # the agent does the rest
+        return _RENEWAL_S if has_left else None
+
+    def _tell_stop(self, *, is_renewal: bool) -> bool:
+        """Return whether the instance is out of discovery. The last healthy instance stays."""
+        try:
+            return self._instance.client.put(*self._target, timeout=RESPONSE_S).json() is True
+        except ApiError as error:
+            if is_outage(error):
+                raise
+            # A program that registers itself deregisters while it stops.
+            if not is_renewal and self._refusal != str(error):
+                self._refusal = str(error)
+                self._say(f"the instance stays in discovery during restarts: {error}")
+            return False
+
+    def _tell_start(self) -> None:
+        # If this fails, the lease of the restart ends by itself.
+        with suppress(RegistryError):
+            self._instance.client.delete(*self._target, timeout=RESPONSE_S)
+
+    @property
+    def _target(self) -> tuple[str, dict[str, str | None]]:
+        return key_path(RESTART_PATH, self._instance.id), {"node": self._instance.node or None}
 
     def _checks(self, phase: _Phase) -> list[dict[str, Any]] | None:
         if phase is _Phase.SERVING:

@@ -159,6 +159,8 @@ class Supervisor:
 
     def _supervise(self, first: Changed) -> int:
         program = self._start(first)
+        if self._discovery:
+            self._discovery.rejoin()
         while True:
             event = self._next_event()
             if event is None:

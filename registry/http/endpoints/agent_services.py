@@ -61,7 +61,14 @@ from registry.http.schemas.catalog_objects import (
 from registry.http.schemas.definition_schemas import service_schema
 from registry.http.schemas.mesh_settings import proxy_object
 from registry.state.base import WriteOrigin
-from registry.values.catalog import CRITICAL, PASSING, WARNING, fold, is_maintenance_id
+from registry.values.catalog import (
+    CRITICAL,
+    FROM_FILE_HEADER,
+    PASSING,
+    WARNING,
+    fold,
+    is_maintenance_id,
+)
 from registry.values.definitions import ServiceDefinition
 from registry.values.sizes.limits import printable
 from registry.values.steering import adjusted, drain_check
@@ -237,12 +244,12 @@ async def services(request: ApiRequest) -> ApiResponse:
     _SERVICE,
     _HASH,
     *BLOCKING,
-    SuccessResponse(AgentServiceObject, headers=("X-Consul-ContentHash",)),
+    SuccessResponse(AgentServiceObject, headers=("X-Consul-ContentHash", FROM_FILE_HEADER)),
     _UNKNOWN,
     READ_EACH,
 )
 async def service(request: ApiRequest) -> ApiResponse:
-    """Return a service of this agent."""
+    """Return a service of this agent. `X-Registry-From-File` is set if a file defines it."""
     local = request.agent.local
     known_hash = _HASH.of(request)
     deadline = time.monotonic() + blocking_ms(request, WAIT.of(request)) / 1000
@@ -259,6 +266,8 @@ async def service(request: ApiRequest) -> ApiResponse:
                 rendered = msgspec.structs.replace(shown, content_hash=found_hash)
                 response = json_response(rendered)
                 response.headers.append(("X-Consul-Contenthash", found_hash))
+                if local.is_from_file(request.argument):
+                    response.headers.append((FROM_FILE_HEADER, "true"))
                 return response
             with suppress(TimeoutError):  # the next iteration returns the unchanged service
                 async with (

@@ -201,6 +201,7 @@ _AGENT = [
     AccessRow("PUT /v1/agent/check/update/<local_check>", LOCAL_W, {"Status": "passing"}),
     AccessRow("PUT /v1/agent/check/deregister/<local_check>", LOCAL_W),
     AccessRow("PUT /v1/agent/service/maintenance/<local_id>?enable=true", LOCAL_W),
+    *_rows(LOCAL_W, *(f"{how} /v1/agent/service/restart/<local_id>" for how in ("PUT", "DELETE"))),
     AccessRow("PUT /v1/agent/service/deregister/<local_id>", LOCAL_W),
     AccessRow("PUT /v1/agent/service/register", LOCAL_W, canaries.LOCAL),
     AccessRow("PUT /v1/agent/check/register", "node:<agent>:write", {"Name": "a", "TTL": "9h"}),

@@ -81,6 +81,7 @@ from registry.state.catalog.queries import (
     NodeServices,
     ServiceNodes,
 )
+from registry.state.catalog.restarts import CanSpare
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.cluster import GetOrigin
 from registry.state.freeze import GetFreeze
@@ -235,6 +236,7 @@ ACL_HISTORY = acl_history(random.Random(SEED), 400)
 #: Transactions, `GetLease`, the searches and `GetOrigin` do not block.
 #: The other queries are about past events.
 NEVER_BLOCKING = {
+    CanSpare,
     FindHolder,
     GetLease,
     CatalogSearch,
