@@ -254,3 +254,28 @@ def test_a_single_run_has_the_values_of_a_canary_and_changes_nothing(
     once = "-once", "-instance=web-1", *words, "-env=A", "--", "sh", "-c", "sleep 0.5; exit $A"
     assert subprocess.run([*command, *once], stdin=subprocess.DEVNULL, check=False).returncode == 2
     assert (json.dumps(report(agent)), passing(agent)) == (before, ["web-1", "web-2"])
+
+
+def test_without_a_probe_a_heartbeat_or_time_ends_the_restart(
+    agent: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(restarts, "HEARTBEAT_S", 600.0)
+    monkeypatch.setattr(restarts, "UNCHECKED_S", 0.1)
+    body = {"Name": "web", "ID": "web-3", "Check": {"TTL": "1h", "Status": "passing"}}
+    agent.put("/v1/agent/service/register", json_body=body)
+    for name in ("web-3", "web-2"):
+        assert agent.put(f"/v1/agent/service/restart/{name}").json() is True
+        agent.delete(f"/v1/agent/service/restart/{name}")
+    wait_for_passing(agent, "web-1", "web-2")
+    agent.put("/v1/agent/check/pass/service:web-3")
+    wait_for_passing(agent, "web-1", "web-2", "web-3")
+
+
+def test_the_same_id_on_another_node_takes_nothing_out(agent: Client, start: Start) -> None:
+    body = {"Node": "other", "Address": "127.0.0.9", "Service": {"Service": "web", "ID": "web-1"}}
+    agent.put("/v1/catalog/register", json_body=body)
+    start("-instance=web-1", "-node=other", "-drain=1h")
+    release(agent, "2")
+    wait_for_log("started 2")
+    assert "_restart:web-1" not in checks(agent)
+    assert said().count("stays in discovery during restarts") == 1
