@@ -53,6 +53,8 @@ class PluginObject(TypedDict):
     ErrorTimes: NotRequired[list[str]]
     LoadError: str
     ErrorCount: int
+    CheckErrorCount: NotRequired[int]
+    LastCheckError: NotRequired[str]
     Calls: int
     TimeMs: float
     Outstanding: int

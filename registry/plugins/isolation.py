@@ -230,6 +230,8 @@ class IsolatedRunner:
             raise
         except Exception as error:
             logger.debug("check raised an exception: plugin=%s", self._record.name, exc_info=True)
+            self._record.check_errors_total += 1
+            self._record.last_check_error_type = type(error).__name__
             raise RegistryError(exception_text(error)) from error
 
     async def _bound(self) -> Any:

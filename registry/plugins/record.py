@@ -70,6 +70,9 @@ class PluginRecord:
     #: The latest errors, oldest first, and when each last happened, in ms since 1970.
     error_times: dict[str, int] = field(default_factory=dict)
     errors_total: int = 0
+    #: Exceptions from the runs of its checks. Their texts are output, for readers of the service.
+    check_errors_total: int = 0
+    last_check_error_type: str = ""
     #: Why the import ("load") or a hook that says what the plugin provides has failed, by hook.
     load_errors: dict[str, str] = field(default_factory=dict)
     calls: int = 0
@@ -201,6 +204,8 @@ class PluginRecord:
             "ErrorTimes": [time_text(each) for each in errors.values()],
             "LoadError": next(iter(self.load_errors.copy().values()), ""),
             "ErrorCount": self.errors_total,
+            "CheckErrorCount": self.check_errors_total,
+            "LastCheckError": self.last_check_error_type,
             "Calls": self.calls,
             "TimeMs": round(self.seconds * 1000, 3),
             **self.invoker.report(),

@@ -164,6 +164,8 @@ def test_a_rollout_shows_its_steps_and_why_it_failed(
     expect(outcome).to_contain_text(f"Release {number} failed and was rolled back")
     expect(outcome.get_by_role("group", name="Step")).to_contain_text("too many clients")
     inspect("failed")
+    press(main, "Try the newest files")
+    expect(page.get_by_role("dialog")).to_contain_text("only if the cause lay elsewhere")
 
 
 def test_a_release_is_not_called_good_above_failing_instances(
@@ -307,16 +309,50 @@ def test_each_waiting_release_is_rejected_alone(page, admin, inspect):
     listed = admin.get("/v1/release/list", {"app": "vault"}).json()
     states = {each["Number"]: each["Applications"][0]["State"] for each in listed}
     assert [states[each] for each in numbers] == ["waiting", "aborted"]
+    page.goto(f"applications/vault?release={numbers[1]}")
+    expect(page.get_by_role("dialog")).to_contain_text("Rejected by")
 
 
-def test_a_lost_answer_is_not_called_a_refusal(page, admin):
-    release(admin, "ledger", "First release", 10)
-    main = open_as(page, "applications/ledger")
+@pytest.mark.parametrize("arrives", [True, False])
+def test_after_a_lost_answer_the_page_looks_what_has_happened(page, admin, arrives):
+    app = f"ledger{arrives:d}"
+    release(admin, app, "First release", 10)
+    main = open_as(page, f"applications/{app}")
     press(main, "Add a value")
     main.get_by_label("Name", exact=True).fill("phone ")
     main.get_by_label("Value", exact=True).fill("1.10")
     page.keyboard.press("Enter")
-    page.route("**/v1/release/apply*", lambda route: (route.fetch(), route.fulfill(status=504)))
+
+    def lose(route):
+        if arrives:
+            route.fetch()
+        route.fulfill(status=504)
+
+    page.route("**/v1/release/apply*", lose)
     press(page.get_by_role("dialog"), "Release")
-    expect(page.get_by_role("dialog")).to_contain_text("may have been made")
-    assert admin.get("/v1/appconfig/ledger").json()["phone"] == "1.10"
+    text = "the servers have made the change" if arrives else "do not have this release"
+    expect(page.get_by_text(text)).to_be_visible()
+    assert admin.get(f"/v1/appconfig/{app}").json().get("phone") == ("1.10" if arrives else None)
+
+
+def test_a_profile_may_keep_its_own_value_after_a_refusal_in_the_consoles_words(
+    page, admin, problems
+):
+    release(admin, "keeper", "First release", 10)
+    own = {"Application": "keeper", "Profile": "prod", "Name": "db.pool", "Value": "11"}
+    apply(admin, Set=[own], Message="Own value")
+    main = open_as(page, "applications/keeper?profile=-")
+    dialog = page.get_by_role("dialog")
+    main.get_by_role("button", name="db.pool").click()
+    main.get_by_label("Value", exact=True).fill("6")
+    press(main, "Review the change")
+    expect(dialog).to_contain_text("Change that in the profile prod")
+    expect(dialog).not_to_contain_text("-keep-own")
+    press(dialog, "Let them keep their own values")
+    press(dialog, "Release")
+    expect(dialog).to_be_hidden()
+    assert (pool_of(admin, "keeper"), admin.get("/v1/appconfig/keeper").json()["db"]["pool"]) == (
+        11,
+        6,
+    )
+    problems[:] = [each for each in problems if "status of 400" not in each]

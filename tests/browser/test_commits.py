@@ -42,3 +42,7 @@ def test_a_broken_commit_is_shown_with_its_file_and_line(
     page.goto("applications")
     expect(main).to_contain_text("web: web/default.yaml: YAML is malformed")
     expect(main).to_contain_text("line 2")
+
+    host.push({"web/default.yaml": "pool: 3"})
+    expect(main).not_to_contain_text("is not served")
+    assert agent.client.get("/v1/appconfig/web").json() == {"pool": 3}

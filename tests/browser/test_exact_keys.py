@@ -3,11 +3,13 @@
 import base64
 import json
 import random
+import re
 
 import pytest
 from playwright.sync_api import expect
 
 from registry.testing.process import wait_until
+from support.agents.services import register
 
 LOCK_FLAGS = 3304740253564472344
 
@@ -95,12 +97,13 @@ def test_a_key_that_cannot_move_up_is_not_overwritten_by_the_next(page, client):
 def test_a_click_beside_the_dialog_does_not_stop_a_move(page, client):
     client.kv_put("slow/a", b"1")
     held = []
-    page.route("**/v1/txn*", held.append, times=1)
+    page.route("**/v1/txn*", lambda route: held.append(route))
     dialog = move(page, "slow/", "arrived/")
-    wait_until(lambda: page.evaluate("true") and held, "the first write")
-    page.mouse.click(2, 2)
-    page.keyboard.press("Escape")
-    held[0].continue_()
+    for step in "the plan", "the write", "its check", "the deletion", "its check":
+        wait_until(lambda: page.evaluate("true") and held, step)
+        page.mouse.click(2, 2)
+        page.keyboard.press("Escape")
+        held.pop().continue_()
     expect(page.get_by_role("heading", name="arrived/")).to_be_visible()
     expect(dialog).to_be_hidden()
     assert (client.kv_get("slow/a"), client.kv_get("arrived/a")) == (None, b"1")
@@ -201,3 +204,68 @@ def test_an_event_has_no_filter_of_the_last_one(page, client):
         dialog.locator("button[form=fire]").click()
         expect(dialog).to_be_hidden()
     wait_until(lambda: '"plain"' in json.dumps(client.get("/v1/event/list").json()), "the event")
+
+
+def test_history_compares_any_two_versions(page, client):
+    for value in b"one", b"two", b"three":
+        client.kv_put("config/versions", value)
+    oldest = client.get("/v1/history/config/versions").json()["Versions"][-1]
+    page.goto("kv/config/versions?history=1")
+    page.get_by_label("Compare with").select_option(str(oldest["Index"]))
+    expect(page.locator(".shown .cm-content")).to_have_text(["one", "three"])
+
+
+@pytest.mark.parametrize(
+    ("flags", "value", "text"),
+    [("9" * 20, "a", "is not a whole number"), ("0", "a" * 600_000, "limits.kv_max_value_size")],
+    ids=["flags", "size"],
+)
+def test_a_refusal_is_in_the_words_of_the_console(page, client, problems, flags, value, text):
+    page.goto("kv/refused?edit=1")
+    page.get_by_role("textbox", name="Value").fill(value)
+    page.get_by_label("Flags").fill(flags)
+    save(page)
+    expect(page.get_by_role("dialog")).to_contain_text(text)
+    expect(page.get_by_role("dialog")).not_to_contain_text(re.compile("strconv|consul.io"))
+    assert client.kv_get("refused") is None
+    page.close()
+    problems[:] = [each for each in problems if "/v1/kv/refused" not in each]
+
+
+def test_the_search_opens_the_exact_name(page, client):
+    for name in "web", "web-admin":
+        register(client, name)
+    page.goto("services/web-admin")
+    expect(page.get_by_role("heading", name="web-admin")).to_be_visible()
+    held = []
+    page.route("**/v1/catalog/services*", lambda route: held.append(route))
+    page.keyboard.press("Control+k")
+    page.get_by_role("combobox").fill("web")
+    page.keyboard.press("Enter")
+    wait_until(lambda: page.evaluate("true") and held, "the request for the names")
+    held.pop().continue_()
+    expect(page).to_have_url(re.compile("/services/web$"))
+
+
+def test_a_weight_keeps_its_reason_and_a_drain_takes_days_and_a_trimmed_zone(page, client):
+    for instance, zone in ("a", "east"), ("b", "west"):
+        register(client, "steered", ID=instance, Meta={"zone": zone})
+    client.put("/v1/weights", json_body={"Service": "steered", "Weight": 2, "Reason": "slow"})
+    page.goto("services/steered")
+    dialog = page.get_by_role("dialog")
+    expect(page.get_by_role("main")).to_contain_text("slow")
+    press(page.locator(".head"), "Weight")
+    dialog.get_by_label("Weight").fill("3")
+    press(dialog, "Save")
+    expect(dialog).to_be_hidden()
+    (weight,) = client.get("/v1/weights", {"service": "steered"}).json()
+    assert (weight["Weight"], weight["Reason"]) == (3, "slow")
+
+    press(page.locator(".head"), "Drain")
+    dialog.get_by_label("Zone").fill("east ")
+    dialog.get_by_label("Ends after").fill("7d")
+    with page.expect_request(lambda request: request.method == "PUT") as sent:
+        press(dialog, "Drain")
+    expect(dialog).to_be_hidden()
+    (drain,) = client.get("/v1/drains", {"service": "steered"}).json()
+    assert (drain["Zone"], sent.value.post_data_json["TTL"]) == ("east", "168h")

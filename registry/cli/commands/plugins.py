@@ -112,6 +112,7 @@ def info(call: Invocation) -> None:
 def _describe(plugin: PluginObject) -> None:
     errors = zip_longest(plugin["Errors"], plugin.get("ErrorTimes", ()))
     late = {hook: f"{hook}, after a restart" for hook in plugin.get("NeedsRestart", ())}
+    raised = plugin.get("CheckErrorCount", 0)
     rows = [
         ["Name", plugin["Name"]],
         ["Version", plugin["Version"] or "-"],
@@ -119,6 +120,7 @@ def _describe(plugin: PluginObject) -> None:
         *([["State", _DISABLED]] if plugin.get("Disabled") else []),
         *([["State", _NOT_LOADED]] if plugin.get("LoadError") else []),
         ["Calls", f"{plugin['Calls']}, {plugin['TimeMs']} ms in total"],
+        *([["Checks", f"{raised} runs have raised an exception"]] if raised else []),
         *_settings(plugin),
         *(["Permission", rule] for rule in plugin.get("Permissions", ())),
         *(["Hook", late.get(hook, hook)] for hook in plugin["Hooks"]),

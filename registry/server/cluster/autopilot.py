@@ -302,7 +302,8 @@ class Autopilot:
 
     def _sample(self, report: AutopilotReport) -> None:
         index = self.consensus.commit_index
-        lags = {s.id: max(0, index - s.last_index) for s in report.servers if not s.leader}
+        known = (each for each in report.servers if each.last_index and not each.leader)
+        lags = {each.id: max(0, index - each.last_index) for each in known}
         self._samples.append((self.monotonic(), index, lags))
 
     def has_just_returned(self, server_id: str) -> bool:
@@ -397,6 +398,8 @@ class Autopilot:
         follower = inputs.followers.get(server.id, FollowerView(0, 0, -1, False))
         is_late = health_error(inputs, server.id) in (_SILENT, _BEHIND)
         delay_s = max(self.monotonic() - since.at_s, follower.silence_ms / 1000)
+        # The silence of any other server counts from the election, and may be far too short.
+        has_answered = follower.match > 0 or follower.waits_for_state
         return ServerHealth(
             id=server.id,
             name=member.name if member else "",
@@ -404,7 +407,7 @@ class Autopilot:
             serf_status=(member.status if member else MemberStatus.NONE).name.lower(),
             version=member.build if member else "",
             leader=is_leader,
-            last_contact_ms=0 if is_leader else follower.silence_ms,
+            last_contact_ms=0 if is_leader else follower.silence_ms if has_answered else -1,
             last_term=inputs.last_term if is_leader else follower.match_term,
             last_index=inputs.last_index if is_leader else follower.match,
             healthy=since.healthy,

@@ -5,6 +5,9 @@
   import { agent } from "./lib/agent.svelte";
   import { checkLeader, get } from "./lib/api";
   import { arrive } from "./lib/arrival";
+  import { followRecoveries } from "./lib/connection.svelte";
+  import { askBeforeUnload } from "./lib/draft.svelte";
+  import { pulse } from "./lib/pulse.svelte";
   import { router } from "./lib/router.svelte";
   import type { Api } from "./lib/schema";
   import { languageTag, words } from "./lib/words";
@@ -94,10 +97,15 @@
     untrack(loadSettings);
   });
 
+  $effect(() => {
+    followRecoveries();
+    if (!pulse.isSilent) untrack(() => start).catch(() => (start = begin()));
+  });
+
   const opened = $derived([router.place.datacenter, page?.id].join("/"));
 
   $effect(() => {
-    void [opened, identity()];
+    void [opened, identity(), pulse.beats];
     void checkLeader();
   });
 
@@ -108,6 +116,8 @@
       .join(" · ");
   });
 </script>
+
+<svelte:window onbeforeunload={askBeforeUnload} />
 
 {#snippet content(page: Page)}
   {#await page.load() then { default: Shown }}

@@ -6,6 +6,7 @@ from playwright.sync_api import Page, expect
 
 from browser.access.users import (
     client_of,
+    create_token,
     open_as,
     press,
     rewrite,
@@ -129,3 +130,16 @@ def test_hostile_texts_are_shown_as_text(page: Page, admin: Client) -> None:
     expect(page.get_by_role("dialog")).to_contain_text(SCRIPT)
     admin.delete(f"/v1/acl/token/{token['AccessorID']}")
     expect(main).to_contain_text("You were signed out")
+
+
+def test_a_token_is_cloned_from_consuls_address(page, admin):
+    old = create_token(admin, "replaced", 'operator = "read"')
+    main = open_as(page, "acls/policies")
+    expect(main.get_by_role("list", name="Policies")).to_contain_text("replaced")
+    page.goto(f"acls/tokens/{old['AccessorID']}")
+    press(main, "Clone")
+    press(page.get_by_role("dialog"), "Clone")
+    expect(page.get_by_text("This is the new token")).to_be_visible()
+    new = admin.get(f"/v1/acl/token/{page.url.rpartition('/')[2]}").json()
+    assert new["Policies"] == old["Policies"]
+    assert new["SecretID"] != old["SecretID"]

@@ -7,7 +7,8 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 import pytest
 from playwright.sync_api import Page, Route, expect
 
-from browser.access.users import client_of, press
+from browser.access.users import client_of, press, sign_in
+from browser.test_applications import pool_of, release
 from registry.client import Client
 from registry.testing.process import AgentProcess, wait_until
 from support.access.oidc_provider import SECRET, running_provider
@@ -55,18 +56,28 @@ def page(page: Page, issuer: str, problems: list[str]) -> Iterator[Page]:
 
 def sign_in_at_provider(page: Page, name: str) -> None:
     press(page, "Sign in with Example ID")
+    answer_provider(page, name)
+
+
+def answer_provider(page: Page, name: str) -> None:
     page.locator("[name=login]").fill(name)
     page.locator("[name=password]").fill("any")
     press(page, "Sign-in")
     press(page, "Continue")
 
 
+def logins(admin: Client) -> int:
+    return len(admin.get("/v1/acl/tokens", {"authmethod": "sso"}).json())
+
+
+def sign_out(page: Page, admin: Client) -> None:
+    press(page, "Sign out")
+    wait_until(lambda: page.evaluate("true") and not logins(admin), "the end of the token")
+
+
 def test_a_login_returns_to_its_page_and_the_sign_out_deletes_its_token(
     page: Page, admin: Client, inspect: Callable[[Page, str], None]
 ) -> None:
-    def logins() -> int:
-        return len(admin.get("/v1/acl/tokens", {"authmethod": "sso"}).json())
-
     expect(page.get_by_role("button", name="Sign in with Example ID")).to_be_visible()
     inspect(page, "single-sign-on")
     sign_in_at_provider(page, "ada")
@@ -75,9 +86,8 @@ def test_a_login_returns_to_its_page_and_the_sign_out_deletes_its_token(
     assert page.evaluate("sessionStorage.length") == 0
     page.reload()
     expect(page.get_by_role("main")).to_contain_text("payments")
-    assert logins() == 1
-    press(page, "Sign out")
-    wait_until(lambda: page.evaluate("true") and not logins(), "the end of the token")
+    assert logins(admin) == 1
+    sign_out(page, admin)
 
 
 def test_a_login_may_finish_before_the_page_has_started(page: Page) -> None:
@@ -116,3 +126,40 @@ def test_refusals_are_shown(
     expect(page).to_have_url(re.compile("/ui/dc1/overview$"))
     # As in Consul, a refused login has the status 500, which browsers log.
     problems[:] = [each for each in problems if not each.endswith("/v1/acl/oidc/callback")]
+
+
+def test_a_release_is_approved_after_single_sign_on(page, admin):
+    rules = 'key_prefix "config/sso/" { policy = "read" } key "approvals/sso" { policy = "write" }'
+    admin.put("/v1/acl/policy", json_body={"Name": "approver", "Rules": rules})
+    rule = {"AuthMethod": "sso", "BindType": "policy", "BindName": "approver"}
+    rule = admin.put("/v1/acl/binding-rule", json_body=rule).json()
+    release(admin, "sso", "First release", 10)
+    release(admin, "sso", "Ask for approval", 10, "rollout: {approval: true}")
+    number = release(admin, "sso", "Raise the pool size", 20, "rollout: {approval: true}")
+    assert pool_of(admin, "sso") == 10
+    page.goto(f"applications/sso?release={number}")
+    sign_in_at_provider(page, "ada")
+    press(page.get_by_role("dialog"), "Approve")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    admin.delete(f"/v1/acl/binding-rule/{rule['ID']}")
+    wait_until(lambda: pool_of(admin, "sso") == 20, "the approved value")
+    expect(page.get_by_role("main")).to_contain_text("Approved by")
+    sign_out(page, admin)
+
+
+def test_a_draft_survives_single_sign_on(page, admin):
+    token = admin.put("/v1/acl/token", json_body={"Policies": [{"Name": "global-management"}]})
+    sign_in(page, token.json()["SecretID"])
+    page.goto("services/cart")
+    press(page, "Drain")
+    page.get_by_label("Reason").fill("typed")
+    admin.delete(f"/v1/acl/token/{token.json()['AccessorID']}")
+    page.context.route("https://**", lambda route: route.abort())
+    with page.context.expect_page() as opened:
+        press(page, "Sign in with Example ID")
+    answer_provider(opened.value, "ada")
+    expect(page.get_by_role("button", name="Sign out")).to_be_visible()
+    press(page, "Drain")
+    expect(page.get_by_label("Reason")).to_have_value("typed")
+    press(page, "Cancel")
+    sign_out(page, admin)

@@ -16,7 +16,7 @@ from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.newest import newest_files
 from registry.features.appconfig.releases.rolled_back import remaining_in
 from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.rollouts.setbacks import is_harm_lasting, last_setback
+from registry.features.appconfig.rollouts.setbacks import FAILURES, is_harm_lasting, last_setback
 from registry.features.appconfig.store.current import is_behind
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import get_revision
@@ -31,6 +31,11 @@ _WHY_MAX: Final = 60
 _NO_FILES: Final = (
     "Its newest files are missing: restore them, or end the hold with "
     "`registry release resume -force {app}`"
+)
+
+_FAILED_BEFORE: Final = (
+    "release {number} was rolled back automatically. If its change is still in the newest files, "
+    "correct or revert it. Try them again only if the cause lay elsewhere"
 )
 
 
@@ -207,7 +212,8 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     current = draft.current
     newest = newest_files(current, reader)
     is_new = bool(newest.content.files) and newest.content != draft.old.content
-    is_left_out = last_setback(app, reader) or is_behind(reader, current, draft.old)
+    setback = last_setback(app, reader)
+    is_left_out = setback or is_behind(reader, current, draft.old)
     if not (current.held_by or (current.is_known and is_new and is_left_out)):
         raise Conflict(f"nothing of {app} is held or waits: see `registry release status {app}`")
     if not (newest.content.files or proposal.is_forced):
@@ -216,6 +222,8 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
         draft.edit = Edit(has_files=True)
         draft.new = replace(draft.old, content=newest.content, overrides=draft.base.overrides)
         draft.files_number = newest.number
+        if setback and setback.state in FAILURES:
+            attempt.plan.warn(app, _FAILED_BEFORE.format(number=setback.number))
     if current.held_by:
         draft.hold_cause = ""
         draft.guarded_by = current.held_by if is_new else ""

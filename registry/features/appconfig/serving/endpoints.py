@@ -15,7 +15,7 @@ from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.files.typos import is_parameter_typo
 from registry.features.appconfig.serving.missed_variables import valid_names
-from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
+from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, ListWholeFiles, Selection
 from registry.features.appconfig.serving.reading import (
     WARNING_HEADER,
     Form,
@@ -146,6 +146,8 @@ _MISSPELT: Final = ErrorResponse(400, "unknown parameter: …; did you mean …?
 _NO_PAST: Final = ErrorResponse(
     400, "?… cannot choose a release; `registry release export` writes an earlier one"
 )
+_DENIED: Final = ErrorResponse(403, "Permission denied: the token may not read …")
+_UNUSABLE: Final = ErrorResponse(422, "…")
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
@@ -160,10 +162,10 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
     *(*_FORM, _KNOWN, _MISSPELT, _NO_PAST),
     SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
-    ErrorResponse(403, "Permission denied: the token may not read …"),
+    _DENIED,
     ErrorResponse(404, "there is no configuration for …"),
     ErrorResponse(404, "… has no file …"),
-    ErrorResponse(422, "…"),
+    _UNUSABLE,
 )
 async def configuration(request: ApiRequest) -> ApiResponse:
     """Return the configuration of an application, or one of its files.
@@ -183,9 +185,7 @@ async def configuration(request: ApiRequest) -> ApiResponse:
         for each in () if name in _OWN_NAMES else (_PROFILE.name, _INSTANCE.name):
             if is_parameter_typo(name, each):
                 raise _MISSPELT.error(name, each)
-    selection = Selection.parse(
-        _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
-    )
+    selection = _selection(request)
     if (report := _REPORT.of(request)) not in ("", "true", "false"):
         raise _BAD_REPORT.error()
     form = _form(request)
@@ -197,6 +197,12 @@ async def configuration(request: ApiRequest) -> ApiResponse:
         return ApiResponse(304, headers=_headers(reading))
     assert form.respond is not None
     return reading.response or form.respond(reading)
+
+
+def _selection(request: ApiRequest) -> Selection:
+    return Selection.parse(
+        _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
+    )
 
 
 def _form(request: ApiRequest) -> Form:
@@ -261,6 +267,33 @@ def _headers(reading: Reading) -> list[tuple[str, str]]:
         if rendering.has_secrets:
             headers += (SECRETS_HEADER, "true"), ("Cache-Control", "no-store")
     return headers
+
+
+class WholeFileObject(ApiObject, frozen=True):
+    """A file that is served as `?file=Name`. `Path` is its place in the repository."""
+
+    name: str
+    path: str
+    size: int
+
+
+@routes.get(
+    "/v1/release/files/",
+    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, *INVALID_NAMES),
+    *(_DENIED, _UNUSABLE),
+)
+async def whole_files(request: ApiRequest) -> ReadResponse[list[WholeFileObject]]:
+    """List the whole files that a reader with these profiles can fetch by name."""
+    selection = _selection(request)
+    query = ListWholeFiles(**selection._asdict())
+    request.declare(each for it in selection.prefixes for each in of_key(it, is_prefix=True))
+    meta = await ask(request, query)
+    if meta.value.problem:
+        raise HttpError(meta.value.status, meta.value.problem)
+    files = sorted(meta.value.whole_files.items())
+    return read_response(
+        query, meta, [WholeFileObject(name, it.path, it.size_bytes) for name, it in files]
+    )
 
 
 # Reporting

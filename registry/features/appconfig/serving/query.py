@@ -1,6 +1,7 @@
 """The query for the sources of a configuration, or for one file. The agent merges the sources."""
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Annotated, Final, NamedTuple, override
 
 import msgspec
@@ -128,6 +129,8 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     files_release: Annotated[int, Since(7)] = 0
     #: Whether approval guards these profiles only for the instances that report them.
     needs_report: Annotated[bool, Since(7)] = False
+    #: The answer of `ListWholeFiles`, by the names under which they are served.
+    whole_files: Annotated[dict[str, File], Since(7)] = {}
 
 
 class Choice(NamedTuple):
@@ -288,15 +291,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         # whole application.
         if file.role != "whole" and (denial := _denial(permissions, [folder_of(self.app)])):
             return denial
-        # `nginx-prod.conf` beside `nginx.conf` is for `prod`, even if only other folders have it.
-        hidden = {
-            it
-            for it in variant_profiles(content, file)
-            if not would_read_profile(permissions, self.app, it)
-        }
-        if hidden:
-            hidden &= {*revision.profiles, *head_of(reader, repository).profiles} - {DEFAULT}
-        if denial := _denial(permissions, (prefix_of(self.app, each) for each in sorted(hidden))):
+        if denial := self._variant_denial(permissions, reader, revision, repository, file):
             return denial
         if file.error and not file.size_bytes:  # it could not be read, such as a broken link
             return Served(status=422, problem=file.error)
@@ -304,6 +299,39 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
             problem = not_whole_text(content, file, self.app, self.profiles, self.file)
             return Served(status=422, problem=problem)
         return Served(file=packed_object(reader, file.digest), digest=file.digest)
+
+    def _variant_denial(
+        self,
+        permissions: Permissions,
+        reader: Reader,
+        revision: Revision,
+        repository: str,
+        file: File,
+    ) -> Served | None:
+        """`nginx-prod.conf` beside `nginx.conf` is for `prod`, even if only others have `prod`."""
+        hidden = {
+            it
+            for it in variant_profiles(revision.content, file)
+            if not would_read_profile(permissions, self.app, it)
+        }
+        if hidden:
+            hidden &= {*revision.profiles, *head_of(reader, repository).profiles} - {DEFAULT}
+        return _denial(permissions, (prefix_of(self.app, each) for each in sorted(hidden)))
+
+
+class ListWholeFiles(ReadSources, tag="config-whole-files", frozen=True, kw_only=True):
+    """Returns the files that the reader can fetch by name, without their content."""
+
+    level = 7
+    cache_policy = Query.cache_policy
+
+    @override
+    def _find(
+        self, permissions: Permissions, reader: Reader, revision: Revision, repository: str
+    ) -> Served:
+        denial = partial(self._variant_denial, permissions, reader, revision, repository)
+        files = revision.content.whole_files(self.profiles)
+        return Served(whole_files={name: it for name, it in files.items() if not denial(it)})
 
 
 def _missing(problem: str) -> Served:

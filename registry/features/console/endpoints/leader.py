@@ -58,10 +58,11 @@ class OutageObject(ApiObject, frozen=True):
 
 
 class LeaderObject(ApiObject, frozen=True):
-    """`Silent` has the addresses of the servers that have not answered `?probe`."""
+    """`Address` is the leader's. `Silent` has those of the servers that did not answer `?probe`."""
 
     outage: OutageObject | None
     silent: list[str]
+    address: str = ""
 
 
 _PROBE = QueryFlag("probe", "Try to reach each server, for up to 3 s.")
@@ -80,7 +81,7 @@ async def leader(request: ApiRequest) -> LeaderObject:
     try:
         facts = await caller.ask(FactsCall())
         if facts.leader_address and not _PROBE.of(request):
-            return LeaderObject(None, [])
+            return LeaderObject(None, [], facts.leader_address)
         servers = await _servers(request, facts.peer_addresses)
         # One server has just answered. Probe only if the caller would see another one as alive.
         if sum(each.status == "alive" for each in servers) > 1:
@@ -90,7 +91,7 @@ async def leader(request: ApiRequest) -> LeaderObject:
         return LeaderObject(OutageObject("no-server", "", None, await _servers(request, None)), [])
     silent = [each.address for each in servers if each.name and each.address in facts.silent]
     if facts.leader_address:
-        return LeaderObject(None, silent)
+        return LeaderObject(None, silent, facts.leader_address)
     engine = facts.log.engine if facts.log.is_on_engine else ""
     outage = OutageObject(_cause(facts.log), engine, await _age_ms(request), servers)
     return LeaderObject(outage, silent)

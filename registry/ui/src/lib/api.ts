@@ -6,9 +6,18 @@ import { identity, revoke, type Identity } from "./access/identity.svelte";
 import { prefix } from "./base";
 import { leader, leaderText } from "./leader.svelte";
 import { escaped } from "./paths";
+import { pulse, UNREACHED } from "./pulse.svelte";
+import { inOwnWords } from "./refusals";
 import { router } from "./router.svelte";
+import type { Api } from "./schema";
+import { words } from "./words";
 
 export { path } from "./paths";
+
+const t = words(
+  { silent: "The agent does not answer", unknown: "{problem}. The change may have been made: look before you repeat it." },
+  { silent: "代理没有响应", unknown: "{problem}。更改可能已生效，请先查看再重试。" },
+);
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -30,7 +39,7 @@ export class ApiError extends Error {
 
   /** For a write: whether it may have been made, because its answer was lost here, at a proxy or at the agent. */
   get isOutcomeUnknown(): boolean {
-    return [0, 502, 504].includes(this.status) || this.headers?.get("X-Registry-Error") === "outcome-unknown";
+    return [0, ...UNREACHED].includes(this.status) || this.headers?.get("X-Registry-Error") === "outcome-unknown";
   }
 }
 
@@ -49,6 +58,11 @@ const WITHOUT_LEADER = /^\/v1\/(agent|event)\//;
 const SLOW_MS = 1000;
 /** Checks run one at a time, so one that hangs must end. An agent without servers needs 14 s. */
 const CHECK_LIMIT_MS = 30_000;
+/** The time limits for the start of a response. The agent holds a blocking read for five minutes and a bit. */
+const LIMIT_MS = 60_000;
+const BLOCKING_LIMIT_MS = 360_000;
+
+const isBlocking = (target: string, query: Query): boolean => !!query["index"] && !target.startsWith(STREAM);
 
 const isLeaderless = (): boolean => untrack(() => leader.outage !== null);
 const isServerError = (problem: unknown): boolean => problem instanceof ApiError && problem.status >= 500;
@@ -85,7 +99,7 @@ export function checkLeader(): Promise<void> {
   const [caller, datacenter] = untrack(() => [identity(), router.place.datacenter] as const);
   if (checking?.caller === caller && checking.datacenter === datacenter) return checking.done;
   const done: Promise<void> = exchange("GET", "/v1/internal/ui/leader", { stale: true }, { signal: AbortSignal.timeout(CHECK_LIMIT_MS) })
-    .then(async (response) => leader.report(datacenter, (await response.json()).Outage))
+    .then(async (response) => leader.report(datacenter, (await response.json()) as Api["LeaderObject"]))
     .catch(() => {})
     .finally(() => checking?.done === done && (checking = undefined));
   checking = { caller, datacenter, done };
@@ -113,6 +127,7 @@ export async function request(
   }
   return exchange(method, target, query, init).catch((problem) => {
     if (isServerError(problem)) void checkLeader();
+    if (problem instanceof ApiError && problem.isOutcomeUnknown) problem.message = t("unknown", { problem: problem.message.replace(/\.$/, "") });
     throw problem;
   });
 }
@@ -128,7 +143,7 @@ async function read(method: string, target: string, query: Query, init: RequestI
   const held = new AbortController();
   const abort = () => held.abort();
   change.addEventListener("abort", abort);
-  const timer = query["index"] && !target.startsWith(STREAM) ? undefined : setInterval(checkLeader, SLOW_MS);
+  const timer = isBlocking(target, query) ? undefined : setInterval(checkLeader, SLOW_MS);
   try {
     return await exchange(method, target, query, { ...init, signal: AbortSignal.any([held.signal, ...(init.signal ? [init.signal] : [])]) });
   } catch (problem) {
@@ -147,23 +162,28 @@ async function exchange(method: string, target: string, query: Query, init: Requ
   if (caller.token && !headers.has(TOKEN_HEADER)) headers.set(TOKEN_HEADER, caller.token.secret);
   // No form of another site can send this header, so no such form can write.
   if (method !== "GET") headers.set("X-Requested-With", "registry-ui");
+  const late = new AbortController();
+  const timer = setTimeout(() => late.abort("late"), isBlocking(target, query) ? BLOCKING_LIMIT_MS : LIMIT_MS);
   let response: Response;
   try {
     response = await fetch(prefix + address(target, withDatacenter(target, query)), {
       ...init,
       method,
       headers,
-      signal: AbortSignal.any([caller.requests.signal, ...(init.signal ? [init.signal] : [])]),
+      signal: AbortSignal.any([caller.requests.signal, late.signal, pulse.silence, ...(init.signal ? [init.signal] : [])]),
       credentials: "same-origin", // a proxy may ask for a password or a cookie
       cache: "no-store",
     });
   } catch (problem) {
     if (problem instanceof DOMException && problem.name === "AbortError") throw problem;
-    throw new ApiError(0, "the agent does not answer");
+    throw new ApiError(0, t("silent"));
+  } finally {
+    clearTimeout(timer);
   }
+  pulse.hear(response);
   if (!response.ok) {
     const text = (await response.text()).trim() || response.statusText || String(response.status);
-    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text, response.headers);
+    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || inOwnWords(text), response.headers);
     if (caller.token?.secret === headers.get(TOKEN_HEADER) && isAclMissing(problem)) {
       // Only the token's own endpoint in the agent's datacenter proves that it is revoked.
       const isProof = target === OWN_TOKEN && !withDatacenter(target, query)["dc"];

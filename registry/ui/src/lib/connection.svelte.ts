@@ -3,6 +3,7 @@
 import { untrack } from "svelte";
 import { ApiError, checkLeader, isDenied } from "./api";
 import { leader } from "./leader.svelte";
+import { pulse } from "./pulse.svelte";
 
 /**
  * "stalled": the agent answers, but the cluster does not. "lost": the agent does not answer.
@@ -13,12 +14,19 @@ export type Condition = "idle" | "connecting" | "live" | "stalled" | "lost" | "r
 const RETRY_MS = [200, 500, 1000, 2000, 5000];
 const TOO_MANY_REQUESTS = 429;
 
-export const connection = $state({
-  condition: "idle" as Condition,
-  reason: "",
+class Connection {
+  /** What the page's own loop has reported. */
+  reported = $state<Condition>("idle");
+  reason = $state("");
   /** The page was current until then, in milliseconds; 0 if it never was. */
-  currentUntil: 0,
-});
+  currentUntil = $state(0);
+  readonly condition: Condition = $derived(pulse.isSilent ? "lost" : this.reported);
+}
+
+export const connection = new Connection();
+
+/** In an effect: runs it again when the agent is lost or back, or the leader changes. */
+export const followRecoveries = (): void => void [pulse.isSilent, leader.changes];
 
 /** Reports the state of the connection. */
 export type Report = (condition: Condition, reason?: string) => void;
@@ -29,7 +37,8 @@ let current: Report | null = null;
 /**
  * Repeats `work` while the tab is visible, with a pause after each failure. Browsers allow six
  * connections per host across all tabs, so a hidden tab closes its own. It also starts again when the
- * leader is lost or back, to change between stale and current data. Returns a stop function.
+ * leader changes: a read may wait at the old one, or must change between stale and current data.
+ * Returns a stop function.
  */
 export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promise<void>): () => void {
   let abort = new AbortController();
@@ -39,8 +48,8 @@ export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promi
     if (condition === "live") failures = 0;
     if (condition === "stalled" && !leader.outage) void checkLeader();
     if (current !== report) return;
-    if (connection.condition === "live" && condition !== "live") connection.currentUntil = Date.now();
-    connection.condition = condition;
+    if (connection.reported === "live" && condition !== "live") connection.currentUntil = pulse.isSilent ? pulse.heardAt : Date.now();
+    connection.reported = condition;
     connection.reason = reason;
   };
 
@@ -97,14 +106,20 @@ export function pause(ms: number, signal: AbortSignal): Promise<void> {
 export class Latest<T> {
   value = $state.raw<T>();
 
-  /** `ask` receives the previous response. A blocking read needs no pause. */
+  /**
+   * `ask` receives the previous response, for a blocking read. After an interruption it receives none,
+   * so that the page learns at once that it is current again.
+   */
   constructor(ask: (signal: AbortSignal, last: T | undefined) => Promise<T>, pauseMs = 0) {
+    let answered: AbortSignal | undefined;
     $effect(() =>
       keepCurrent(async (signal, report) => {
-        this.value = await ask(signal, this.value).catch((problem) => {
+        this.value = await ask(signal, answered === signal ? this.value : undefined).catch((problem) => {
+          answered = undefined;
           if (isDenied(problem)) this.value = undefined;
           throw problem;
         });
+        answered = signal;
         report("live");
         if (pauseMs) await pause(pauseMs, signal);
       }),

@@ -2,8 +2,7 @@
  * Whether the shown datacenter has a leader. While it has none, `request` reads stale data and
  * refuses writes, so pages need not know about it.
  *
- * The UI asks when it opens a page, and when a request is slow or fails. Only during an outage does
- * it ask at intervals.
+ * The UI asks when it opens a page, when a request is slow or fails, and with each beat of `pulse`.
  */
 
 import { untrack } from "svelte";
@@ -15,24 +14,28 @@ export type Peer = Api["PeerObject"];
 export type Outage = Api["OutageObject"];
 
 class Leader {
-  #known = $state.raw<{ datacenter: string; outage: Outage | null }>({ datacenter: "", outage: null });
+  #known = $state.raw<{ datacenter: string; outage: Outage | null; address: string }>({ datacenter: "", outage: null, address: "" });
   #change = new AbortController();
+  /** Counts the changes, for effects. */
+  changes = $state(0);
 
   /** Null while there is a leader, or nothing else is known. */
   get outage(): Outage | null {
     return this.#known.datacenter === router.place.datacenter ? this.#known.outage : null;
   }
 
-  /** Aborts when the leader is next lost or back. */
+  /** Aborts when the leader is next lost, back or replaced. */
   get change(): AbortSignal {
     return this.#change.signal;
   }
 
-  report(datacenter: string, outage: Outage | null): void {
+  report(datacenter: string, { Outage: outage, Address: address = "" }: Api["LeaderObject"]): void {
     if (datacenter !== untrack(() => router.place.datacenter)) return;
-    const hasChanged = !outage !== !untrack(() => this.outage);
-    this.#known = { datacenter, outage };
+    const known = untrack(() => this.#known);
+    const hasChanged = known.datacenter === datacenter && (known.outage || known.address) ? address !== known.address : !!outage;
+    this.#known = { datacenter, outage, address };
     if (!hasChanged) return;
+    this.changes += 1;
     const change = this.#change;
     this.#change = new AbortController();
     change.abort();

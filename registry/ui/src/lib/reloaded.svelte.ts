@@ -2,6 +2,7 @@
 
 import { untrack } from "svelte";
 import { isDenied } from "./api";
+import { followRecoveries } from "./connection.svelte";
 
 /** After a request, wait at least this long, and this many times as long as it took. */
 const PAUSE_MS = 500;
@@ -25,11 +26,12 @@ export class Reloaded<T> {
   /** Loads until the component that creates it is gone. */
   constructor(readonly ask: () => Promise<{ value: T }>) {
     $effect(() => {
+      followRecoveries();
       untrack(this.reload);
-      return () => {
-        this.#isOpen = false;
-        clearTimeout(this.#timer);
-      };
+    });
+    $effect(() => () => {
+      this.#isOpen = false;
+      clearTimeout(this.#timer);
     });
   }
 

@@ -12,9 +12,19 @@ export interface Place {
   query: URLSearchParams;
 }
 
+/** The addresses of Consul's UI that differ from ours. Its tabs are parts of one page here. */
+const CONSULS: [RegExp, string][] = [
+  [/^([^/]*)\/acls\/?$/, "$1/access/tokens"],
+  [/^([^/]*)\/acls\/(\w+)\/create$/, "$1/access/$2/new"],
+  [/^([^/]*)\/acls\//, "$1/access/"],
+  [/^([^/]*\/services\/[^/]+)\/(instances(\/.*)?|tags|topology|intentions|routing|upstreams)$/, "$1"],
+  [/^([^/]*\/nodes\/[^/]+)\/(health-checks|service-instances|round-trip-time|lock-sessions|meta-?data)$/, "$1"],
+];
+
 function read(): Place {
   const rest = location.pathname.startsWith(base) ? location.pathname.slice(base.length) : "";
-  const [datacenter = "", page = "", ...name] = decode(rest).split("/");
+  const ours = CONSULS.reduce((text, [pattern, own]) => text.replace(pattern, own), rest);
+  const [datacenter = "", page = "", ...name] = decode(ours).split("/");
   return { datacenter, page, name: name.join("/"), query: new URLSearchParams(location.search) };
 }
 

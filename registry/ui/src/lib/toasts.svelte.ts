@@ -1,5 +1,7 @@
 /** Short messages about the success or failure of an action. */
 
+import { onDestroy } from "svelte";
+
 export interface Toast {
   id: number;
   text: string;
@@ -21,6 +23,13 @@ export function say(text: string, { isProblem = false } = {}): void {
 export function dismiss(id: number): void {
   const at = toasts.findIndex((each) => each.id === id);
   if (at >= 0) toasts.splice(at, 1);
+}
+
+/** Returns a function that gives an error to `show`, or shows it as a message once the calling component is gone. */
+export function inPlace(show: (problem: Error) => void): (problem: unknown) => void {
+  let isGone = false;
+  onDestroy(() => (isGone = true));
+  return (problem) => (isGone ? void attempt(() => Promise.reject(problem)) : show(problem as Error));
 }
 
 /** Runs a user's action and shows its error, if any. Returns whether it succeeded. */

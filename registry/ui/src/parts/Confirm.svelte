@@ -11,6 +11,7 @@
     action,
     done = "",
     danger = true,
+    draft,
     run,
     children,
   }: {
@@ -22,6 +23,8 @@
     done?: string;
     /** Whether the action destroys data. */
     danger?: boolean;
+    /** What the user types into the dialog. */
+    draft?: { drop: () => void };
     run: () => Promise<unknown>;
     children: Snippet;
   } = $props();
@@ -32,15 +35,20 @@
 
   async function confirm(): Promise<void> {
     isRunning = true;
-    if (await attempt(run, done)) open = false;
+    if (await attempt(run, done)) finish();
     isRunning = false;
+  }
+
+  function finish(): void {
+    draft?.drop();
+    open = false;
   }
 </script>
 
-<Dialog bind:open {title}>
+<Dialog bind:open {title} isBusy={isRunning}>
   {@render children()}
   {#snippet actions()}
-    <button class="button" onclick={() => (open = false)}>{t("cancel")}</button>
+    <button class="button" onclick={finish}>{t("cancel")}</button>
     <button class={["button", danger ? "danger" : "main"]} disabled={isRunning} onclick={confirm}>{action}</button>
   {/snippet}
 </Dialog>

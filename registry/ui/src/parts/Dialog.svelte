@@ -22,12 +22,15 @@
     open = $bindable(false),
     title,
     wide = false,
+    isBusy = false,
     children,
     actions,
   }: {
     open?: boolean;
     title: string;
     wide?: boolean;
+    /** As `holdDialog`. */
+    isBusy?: boolean;
     children: Snippet;
     actions?: Snippet;
   } = $props();
@@ -35,7 +38,7 @@
   const holds = setHolds(new Set());
 
   function stayIfBusy(event: Event): void {
-    if ([...holds].some((isBusy) => isBusy())) event.preventDefault();
+    if (isBusy || [...holds].some((holds) => holds())) event.preventDefault();
   }
 
   /** Focuses the first field, if there is one. */

@@ -1,6 +1,5 @@
 <script lang="ts">
   import { agent } from "../lib/agent.svelte";
-  import { checkLeader } from "../lib/api";
   import type { Outage } from "../lib/leader.svelte";
   import { logText } from "../lib/log";
   import { router } from "../lib/router.svelte";
@@ -75,14 +74,6 @@
       refuses: "其数据可能有误或已过时。其日志中说明了原因和解决办法。",
     },
   );
-
-  const CHECK_MS = 2000;
-
-  $effect(() => {
-    const check = () => document.hidden || checkLeader();
-    const timer = setInterval(check, CHECK_MS);
-    return () => clearInterval(timer);
-  });
 
   const engine = $derived({ engine: outage.Engine });
   const title = $derived(outage.Cause === "takeover" ? logText("waits", engine) : t(outage.Cause, engine));

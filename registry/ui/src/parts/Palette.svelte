@@ -1,5 +1,6 @@
 <script lang="ts">
   import { Command, Dialog } from "bits-ui";
+  import { untrack } from "svelte";
   import { explainDenial, writeDenial } from "../lib/access/guard";
   import { actions } from "../lib/actions.svelte";
   import { get } from "../lib/api";
@@ -77,6 +78,12 @@
   let keys = $state.raw<string[]>([]);
   let catalog = $state.raw<Api["PlacesObject"]>();
   let status = $state("");
+  /** Whether the names of services and nodes are being loaded. */
+  let isLoading = $state(false);
+  /** The text that `keys` belong to. */
+  let keysText = $state("");
+  /** Enter was pressed before the best match was known. */
+  let isEntered = $state(false);
 
   /** After a choice, the focus goes to the new page instead of the previous element. */
   let hasChosen = false;
@@ -87,21 +94,24 @@
     text = "";
     hasChosen = false;
     // If these requests fail, the palette still offers pages and recent items.
-    get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value)), () => {});
-    get<Api["NodeObject"][]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node)), () => {});
+    isLoading = true;
+    void Promise.allSettled([
+      get<Record<string, string[]>>("/v1/catalog/services").then(({ value }) => (services = Object.keys(value))),
+      get<Api["NodeObject"][]>("/v1/catalog/nodes").then(({ value }) => (nodes = value.map((each) => each.Node))),
+    ]).then(() => (isLoading = false));
   });
 
   $effect(() => {
     const wanted = text.trim();
     if (!open || wanted.length < 2) {
-      keys = [];
+      [keys, keysText] = [[], wanted];
       return;
     }
     const abort = new AbortController();
     const timer = setTimeout(async () => {
       const found = get<Api["FoundObject"]>("/v1/internal/ui/search", { text: wanted }, { signal: abort.signal });
-      const shown = await found.then(({ value }) => value.Found.slice(0, SHOWN_MAX), () => []);
-      if (!abort.signal.aborted) keys = shown;
+      const shown = await found.then(({ value }) => value.Found.toSorted((a, b) => Number(b === wanted) - Number(a === wanted)).slice(0, SHOWN_MAX), () => []);
+      if (!abort.signal.aborted) [keys, keysText] = [shown, wanted];
     }, SEARCH_PAUSE_MS);
     return () => {
       clearTimeout(timer);
@@ -113,6 +123,7 @@
     const wanted = text.trim();
     // Enter must not open a match of the previous text.
     catalog = undefined;
+    isEntered = false;
     status = "";
     if (!open || wanted.length < 2) return;
     status = t("searching");
@@ -135,8 +146,8 @@
 
   function named(names: string[], page: string, icon: IconName, wanted: string): Entry[] {
     const found = names.filter((name) => name.toLowerCase().includes(wanted));
-    // Prefix matches come first.
-    found.sort((a, b) => Number(b.toLowerCase().startsWith(wanted)) - Number(a.toLowerCase().startsWith(wanted)));
+    const rank = (name: string) => Number(name.toLowerCase() === wanted) + Number(name.toLowerCase().startsWith(wanted));
+    found.sort((a, b) => rank(b) - rank(a));
     return found.slice(0, SHOWN_MAX).map((name) => ({ id: `${page}/${name}`, title: name, icon, run: open_(router.to(page, name)) }));
   }
 
@@ -160,12 +171,33 @@
       { title: t("pages"), entries: pages().filter(fits).map((each) => ({ id: `page:${each.id}`, title: each.title, icon: each.icon, run: open_(router.to(each.id)) })) },
       { title: t("similar"), entries: matches.filter((each) => !isFirst(each)).map(matched) },
     ];
-    return all.filter((group) => group.entries.length);
+    // What has exactly the typed name comes before all that only contains it, however recent that is.
+    const isExact = (entry: Entry) => entry.title.toLowerCase() === wanted;
+    const hasExact = (group: Group) => group === all[0] || group.entries.some(isExact);
+    for (const { entries } of all) entries.sort((a, b) => Number(isExact(b)) - Number(isExact(a)));
+    return all.filter((group) => group.entries.length).sort((a, b) => Number(hasExact(b)) - Number(hasExact(a)));
   });
 
   /** Matches arrive one group at a time, and Enter opens the best one. */
   const firstId = $derived(groups[0]?.entries[0]?.id ?? "");
   let selected = $derived(firstId);
+
+  const isSearching = $derived(!!text.trim() && (isLoading || keysText !== text.trim() || status === t("searching")));
+
+  /** An exact match may be on its way, so Enter waits for the search, unless the user has chosen an entry. */
+  function onkeydown(event: KeyboardEvent): void {
+    if (event.key !== "Enter" || event.isComposing || !isSearching || selected !== firstId) return;
+    event.preventDefault();
+    event.stopPropagation();
+    isEntered = true;
+  }
+
+  $effect(() => {
+    if (!isEntered || isSearching) return;
+    isEntered = false;
+    const best = groups[0]?.entries[0];
+    if (best) untrack(() => run(best));
+  });
 
   function matched({ Node, Service, ServiceID, Address }: Place): Entry {
     const id = `${Node}/${ServiceID}`;
@@ -192,7 +224,7 @@
     <Dialog.Overlay class="dialog-shade" />
     <Dialog.Content class="dialog palette" aria-label={t("title")} onCloseAutoFocus={(event) => hasChosen && event.preventDefault()}>
       <Command.Root shouldFilter={false} bind:value={selected} loop label={t("title")}>
-        <div class="ask"><Icon name="search" /><Command.Input bind:value={text} placeholder={t("hint")} /></div>
+        <div class="ask"><Icon name="search" /><Command.Input {onkeydown} bind:value={text} placeholder={t("hint")} /></div>
         <Command.List>
           <Command.Viewport>
             {#if !groups.length && !status}<p class="nothing">{t("nothing")}</p>{/if}

@@ -14,22 +14,29 @@ import { ownRights, type Explanation } from "./rights";
 type Reach = "name" | "some" | "all";
 
 /** Follows `registry/acl/permissions.py`: an exact rule wins, then the longest prefix, then the default. */
-function mayWrite(rights: Explanation, resource: string, name: string, reach: Reach): boolean {
+function may(rights: Explanation, levels: string[], resource: string, name: string, reach: Reach): boolean {
   const rules = rights.Rules.filter((rule) => rule.Resource === resource);
   const exact = reach === "name" ? rules.find((rule) => !rule.Prefix && rule.Name === name) : undefined;
   const above = rules.filter((rule) => rule.Prefix && name.startsWith(rule.Name)).sort((a, b) => b.Name.length - a.Name.length);
   const deciding = exact ?? above[0];
-  const isAllowed = deciding ? deciding.Access === "write" : rights.DefaultPolicy === "allow" && resource !== "acl";
+  const isAllowed = deciding ? levels.includes(deciding.Access) : rights.DefaultPolicy === "allow" && resource !== "acl";
   if (reach === "name") return isAllowed;
-  const below = rules.filter((rule) => rule.Name.startsWith(name)).map((rule) => rule.Access === "write");
+  const below = rules.filter((rule) => rule.Name.startsWith(name)).map((rule) => levels.includes(rule.Access));
   return reach === "some" ? isAllowed || below.includes(true) : isAllowed && !below.includes(false);
 }
 
 /** Returns a text that names the missing right to write, or "" if none is known to be missing. */
 export function writeDenial(resource: string, name = "", reach: Reach = "name"): string {
   const rights = ownRights();
-  if (rights?.Mode !== "enforce" || mayWrite(rights, resource, name, reach)) return "";
+  if (rights?.Mode !== "enforce" || may(rights, ["write"], resource, name, reach)) return "";
   return neededText({ Resource: resource, Name: name, Access: reach === "all" ? "write-tree" : "write" });
+}
+
+/** The same for reading all keys with this prefix. The API hides the others without a word. */
+export function folderDenial(prefix: string): string {
+  const rights = ownRights();
+  if (rights?.Mode !== "enforce" || may(rights, ["read", "list", "write"], "key", prefix, "all")) return "";
+  return neededText({ Resource: "key", Name: prefix, Access: "read" });
 }
 
 /** Shows a denial as a message, once however often the user tries. */

@@ -3,14 +3,14 @@
  * tab. The token is shared with other tabs by `saved.ts`.
  *
  * Signing in or out replaces the `Identity`. That aborts its requests and drops its data, and
- * `App.svelte` then creates all components again.
+ * `App.svelte` then creates all components again. Only a sign-out also drops the drafts.
  */
 
 import { SvelteMap } from "svelte/reactivity";
 import { agent } from "../agent.svelte";
 import type { Api } from "../schema";
 import { toasts } from "../toasts.svelte";
-import { clear, load, watch, type SignedIn } from "./saved";
+import { clear, isSignedOut, load, watch, type SignedIn } from "./saved";
 
 /** Texts by name, such as drafts and recent items. */
 export interface TextStore {
@@ -30,11 +30,12 @@ export class Identity {
   constructor(
     readonly token: SignedIn | null = null,
     readonly isRevoked = false,
+    readonly drafts = new SvelteMap<string, string>(),
   ) {}
 
   /** Returns the browser's storage if access control is off, else this identity's memory. */
-  store(storage: Storage): TextStore {
-    if (agent.accessControl !== "off") return this.#memory;
+  store(storage: Storage, memory: TextStore = this.#memory): TextStore {
+    if (agent.accessControl !== "off") return memory;
     return {
       get: (name) => storage.getItem(name) ?? undefined,
       set: (name, text) => storage.setItem(name, text),
@@ -56,11 +57,13 @@ export function switchTo(next: Identity): void {
 
 /** Ends the sign-in in all tabs, because its token has expired or was deleted. */
 export function revoke(): void {
-  if (load()?.secret === current.token?.secret) clear();
-  switchTo(new Identity(null, true));
+  if (load()?.secret === current.token?.secret) clear({ isRevoked: true });
+  switchTo(new Identity(null, true, current.drafts));
 }
 
 watch(() => {
   const token = load();
-  if (token?.secret !== current.token?.secret) switchTo(new Identity(token));
+  if (isSignedOut()) {
+    if (current.token || current.isRevoked) switchTo(new Identity());
+  } else if (token?.secret !== current.token?.secret) switchTo(new Identity(token, !token, current.drafts));
 });

@@ -5,6 +5,7 @@ import { base } from "../base";
 import { router } from "../router.svelte";
 import type { Api } from "../schema";
 import { words } from "../words";
+import { identity } from "./identity.svelte";
 import { adopt, type Token } from "./session";
 
 const t = words(
@@ -53,7 +54,11 @@ export async function startLogin(AuthMethod: string): Promise<void> {
   const State = new URL(AuthURL).searchParams.get("state");
   const pending: Pending = { AuthMethod, ClientNonce, State, back: location.pathname + location.search };
   sessionStorage.setItem(PENDING, JSON.stringify(pending));
-  location.assign(AuthURL);
+  // Drafts exist only in this tab's memory. A new tab gets a copy of `sessionStorage`, and shares its sign-in.
+  const tab = identity().drafts.size ? open(AuthURL) : null;
+  if (!tab) return location.assign(AuthURL);
+  tab.opener = null;
+  sessionStorage.removeItem(PENDING);
 }
 
 /** Finishes a sign-in if the provider has sent the tab here. Call it before anything reads the router. */

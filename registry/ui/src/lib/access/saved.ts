@@ -49,10 +49,14 @@ export function save(token: SignedIn): void {
   if (document.cookie.includes(encode(pad))) localStorage.setItem(NAME, encode(xor(bytes, pad)));
 }
 
-export function clear(): void {
+/** A revoked token leaves an empty entry, by which other tabs know that they may keep their drafts. */
+export function clear({ isRevoked = false } = {}): void {
   document.cookie = `${NAME}=; Max-Age=0; ${ATTRIBUTES}`;
-  localStorage.removeItem(NAME);
+  if (isRevoked) localStorage.setItem(NAME, "");
+  else localStorage.removeItem(NAME);
 }
+
+export const isSignedOut = (): boolean => localStorage.getItem(NAME) === null;
 
 /** Calls `changed` when another tab may have signed in or out. */
 export function watch(changed: () => void): void {

@@ -22,7 +22,7 @@ export function adopt({ SecretID, AccessorID, Name, Description, AuthMethod }: T
   const description = AuthMethod ? Name || AuthMethod : Description;
   const token = { secret: SecretID, accessor: AccessorID, description, isLogin: !!AuthMethod };
   save(token);
-  switchTo(new Identity(token));
+  switchTo(new Identity(token, false, identity().drafts));
 }
 
 /** Throws `ApiError` if the agent does not accept the secret. */

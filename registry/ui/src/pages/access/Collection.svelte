@@ -1,5 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
+  import { hasDraft } from "../../lib/draft.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Details from "./Details.svelte";
   import Form from "./Form.svelte";
@@ -14,16 +15,22 @@
   const all = followAcl<AclObject[]>(untrack(() => kind));
   const items = $derived(all.value?.value);
   const listed = $derived(items?.find((each) => idOf(each) === id));
+  const draftName = $derived(`access/${kind}/${id}`);
 </script>
 
 {#if id === "new"}
   <h1>{t(`${kind}New`)}</h1>
-  {#if items}<Form {kind} item={{}} />{/if}
+  {#if items}<Form {kind} item={{}} {draftName} />{/if}
 {:else if !id}
   <List {kind} {items} />
 {:else if listed}
-  <Details {kind} {id} {listed} />
+  <Details {kind} {id} {listed} {draftName} />
 {:else if items}
   <h1>{t(kind)}</h1>
-  <Notice title={t("gone")} />
+  {#if hasDraft(draftName)}
+    <Notice kind="warn" title={t("goneWhileEditing")} />
+    <Form {kind} item={{}} {draftName} />
+  {:else}
+    <Notice title={t("gone")} />
+  {/if}
 {/if}

@@ -1,5 +1,7 @@
 <script lang="ts">
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { followRecoveries } from "../../lib/connection.svelte";
+  import { hasDraft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Icon from "../../parts/Icon.svelte";
@@ -7,21 +9,24 @@
   import Code from "../../parts/code/Code.svelte";
   import Facts from "./Facts.svelte";
   import Form from "./Form.svelte";
-  import { isBuiltIn, isOwn, read, remove, titleOf, type AclObject, type Kind } from "./objects";
+  import { clone, isBuiltIn, isOwn, read, remove, titleOf, type AclObject, type Kind } from "./objects";
   import Rights from "./Rights.svelte";
   import { t } from "./words";
 
   /** One token, policy or role. `listed` is its entry in the list, which lacks the rules. */
-  const { kind, id, listed }: { kind: Kind; id: string; listed: AclObject } = $props();
+  const { kind, id, listed, draftName }: { kind: Kind; id: string; listed: AclObject; draftName: string } = $props();
 
   let item = $state.raw<AclObject>();
   let problem = $state("");
   let isDeleting = $state(false);
+  let isCloning = $state(false);
   const isEditing = $derived(router.place.query.has("edit"));
+  $effect(() => void (hasDraft(draftName) && !isEditing && router.filter("edit", "1")));
   const version = $derived(JSON.stringify(listed));
 
   $effect(() => {
     void version;
+    followRecoveries();
     let isCurrent = true;
     read(kind, id).then(
       (found) => isCurrent && ([item, problem] = [found, ""]),
@@ -43,13 +48,14 @@
   {#if !isEditing}
     <span class="row push">
       {#if !isBuiltIn(listed) && !isOwn(listed)}<button class="button danger" {@attach guard(writeDenial("acl"))} onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
+      {#if kind === "tokens" && !isBuiltIn(listed)}<button class="button" {@attach guard(writeDenial("acl"))} onclick={() => (isCloning = true)}>{t("clone")}</button>{/if}
       <button class="button main" {@attach guard(writeDenial("acl"))} onclick={() => router.filter("edit", "1")}><Icon name="edit" size={16} />{t("edit")}</button>
     </span>
   {/if}
 </div>
 {#if problem}<Notice kind="bad" title={problem} />{/if}
 {#if item && isEditing}
-  <Form {kind} {item} />
+  <Form {kind} {item} {draftName} />
 {:else if item}
   <Facts {item} hasSecret={kind === "tokens"} />
   {#if item.Rules}
@@ -64,6 +70,9 @@
     <Rights title={t("policyRights")} subject={{ Rules: item.Rules }} />
   {/if}
 {/if}
+<Confirm bind:open={isCloning} danger={false} title="{t('clone')}: {titleOf(listed)}" action={t("clone")} done={t("cloned")} run={async () => router.go(router.to("access", `tokens/${await clone(id)}`))}>
+  <p>{t("cloneAbout")}</p>
+</Confirm>
 <Confirm bind:open={isDeleting} title={t("deleteTitle", { name: titleOf(listed) })} action={t("delete")} done={t("deleted")} {run}>
   <p>{t(`${kind}Delete`)}</p>
 </Confirm>

@@ -1,8 +1,9 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
-  import { say } from "../../lib/toasts.svelte";
+  import { inPlace, say } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Code from "../../parts/code/Code.svelte";
@@ -14,23 +15,28 @@
   import { t } from "./words";
 
   /** Edits a token, policy or role, and shows the difference before saving. `item` is empty for a new one. */
-  const { kind, item }: { kind: Kind; item: AclObject } = $props();
+  const { kind, item, draftName }: { kind: Kind; item: AclObject; draftName: string } = $props();
 
   const EXAMPLE = 'key_prefix "config/" { policy = "read" }';
 
   const initial = untrack(() => item);
   const id = idOf(initial);
-  const fields = $state(fieldsOf(initial));
+  /** `base` is the version that the user began to edit. */
+  const { fields, drop } = untrack(() => new Draft(draftName, { ...fieldsOf(initial), base: initial.ModifyIndex ?? 0 }));
   /** The version that the user compares with. */
   let saved = $state.raw(initial);
   let isReviewing = $state(false);
   let isSaving = $state(false);
   let problem = $state("");
+  const fail = inPlace((failure) => (problem = failure.message));
 
   const edited = $derived(objectOf(kind, fields, saved));
   const isChanged = $derived(outlineOf(edited) !== outlineOf(saved));
 
-  const leave = (to: string) => router.go(router.to("access", to ? `${kind}/${to}` : kind), { replace: true });
+  function leave(to: string): void {
+    router.go(router.to("access", to ? `${kind}/${to}` : kind), { replace: true });
+    drop();
+  }
 
   function review(event: SubmitEvent): void {
     event.preventDefault();
@@ -48,7 +54,7 @@
         say(t("saved"));
       } else saved = current;
     } catch (failure) {
-      problem = (failure as Error).message;
+      fail(failure);
     }
     isSaving = false;
   }
@@ -62,7 +68,6 @@
   </div>
 {/snippet}
 
-<svelte:window onbeforeunload={(event) => isChanged && event.preventDefault()} />
 <form class="card stack" onsubmit={review} {@attach (form) => form.querySelector("input")?.focus()}>
   <div class="columns">
     {#if kind !== "tokens"}{@render hinted("name")}{/if}
@@ -86,16 +91,16 @@
     {@render hinted("datacenters")}
   {/if}
   <div class="row">
-    <button type="button" class="button push" onclick={() => leave(id)}>{t("cancel")}</button>
+    <button type="button" class="button push" onclick={() => leave(id)}>{t(isChanged ? "discard" : "cancel")}</button>
     <button class="button main" disabled={!isChanged && !writeDenial("acl")} {@attach guard(writeDenial("acl"))}>{t("review")}</button>
   </div>
 </form>
 {#if kind === "policies" && fields.rules}<WhatIf subject={{ Rules: fields.rules }} />{/if}
 
-<Dialog wide title={t("review")} bind:open={isReviewing}>
+<Dialog wide title={t("review")} isBusy={isSaving} bind:open={isReviewing}>
   <div class="stack">
     {#if problem}<Notice kind="bad" title={problem} />{/if}
-    {#if saved !== initial}<Notice kind="warn" title={t("conflict")}>{t("conflictAbout")}</Notice>{/if}
+    {#if id && saved.ModifyIndex !== fields.base}<Notice kind="warn" title={t("conflict")}>{t("conflictAbout")}</Notice>{/if}
     {#if isOwn(initial)}<Notice kind="warn" title={t("ownToken")} />{/if}
     <p class="faint">{t("difference")}</p>
     <div class="difference"><Difference before={outlineOf(saved)} after={outlineOf(edited)} format="plain" label={t("difference")} /></div>

@@ -1,5 +1,6 @@
 /** Converts between tokens, policies or roles and the texts of forms and comparisons. */
 
+import { typedDuration } from "../../lib/durations";
 import { router } from "../../lib/router.svelte";
 import type { AclObject, Kind, Link, Templated } from "./objects";
 import { t } from "./words";
@@ -36,7 +37,7 @@ export const fieldsOf = (item: AclObject) => ({
 
 /** Returns the body of a write. An update replaces everything, so it repeats the fixed fields of `saved`. */
 export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved: AclObject): AclObject {
-  const named = { ID: saved.ID, Name: fields.name, Description: fields.description };
+  const named = { ID: saved.ID, Name: fields.name.trim(), Description: fields.description };
   if (kind === "policies") return { ...named, Rules: fields.rules, Datacenters: split(fields.datacenters.replaceAll(",", " ")) };
   const grants = {
     Policies: fields.policies,
@@ -57,7 +58,7 @@ export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved:
     Name: saved.Name,
     AuthMethod: saved.AuthMethod,
     ExpirationTime: saved.ExpirationTime,
-    ExpirationTTL: fields.lifetime.trim() || undefined,
+    ExpirationTTL: typedDuration(fields.lifetime) || undefined,
     Description: fields.description,
     Roles: fields.roles,
     Local: fields.isLocal,

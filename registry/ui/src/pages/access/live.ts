@@ -8,7 +8,7 @@ export const followAcl = <T>(target: string): Latest<Answer<T>> =>
     const answer = await get<T>(path("/v1/acl", target), { index: last?.index }, { signal });
     // No page holds a secret before the user asks.
     if (target === "tokens") for (const token of answer.value as { SecretID?: string }[]) delete token.SecretID;
-    if (last) void loadRights();
+    void loadRights();
     return answer;
   }, PAUSE_MS);
 

@@ -40,4 +40,7 @@ export async function readSecret(accessor: string): Promise<string> {
 export const write = async (kind: Kind, item: AclObject): Promise<string> =>
   idOf(await send<AclObject>("PUT", urlOf(kind, idOf(item)), {}, item));
 
+/** Makes a token with the same rights and a new secret. Returns its accessor. */
+export const clone = async (accessor: string): Promise<string> => idOf(await send<AclObject>("PUT", `${urlOf("tokens", accessor)}/clone`, {}, {}));
+
 export const remove = (kind: Kind, id: string): Promise<unknown> => send("DELETE", urlOf(kind, id));

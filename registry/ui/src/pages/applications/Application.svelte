@@ -141,7 +141,7 @@
   {/if}
 </div>
 {#if opened}{#key opened}<ReleaseDialog app={name} number={opened} onApproved={reload} />{/key}{/if}
-{#if proposal}<PlanDialog {proposal} close={closePlan} />{/if}
+{#if proposal}<PlanDialog {proposal} newest={Math.max(served, releases.value?.[0]?.Number ?? 0)} close={closePlan} />{/if}
 
 <style>
   .current { margin-top: -0.6rem; gap: 0.1rem 0.75rem; overflow-wrap: anywhere; }

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { searchable } from "../../lib/filter";
   import { grouped } from "../../lib/groups";
+  import { inOwnWords } from "../../lib/refusals";
   import Notice from "../../parts/Notice.svelte";
   import { textOf, type Change, type Difference } from "./releases";
   import { t } from "./words";
@@ -29,7 +30,7 @@
   const left = $derived(Math.max(0, fitting.length - limit) + Math.max(0, files.length - limit));
 </script>
 
-{#each difference.Warnings as warning}<Notice kind="warn" title={warning} />{/each}
+{#each difference.Warnings as warning}<Notice kind="warn" title={inOwnWords(warning)} />{/each}
 {#each difference.Overrides.filter((each) => each.Action !== "kept") as { Application, Profile, Name, Value, Action }}
   {const sentence = $derived(Value !== undefined ? Action : Action === "set" ? "secretSet" : Action === "hides" ? "secretHides" : "secretDropped")}
   <p>{t(sentence, { name: Name, override: `${Name}=${textOf(Value)}`, place: `${Application} (${Profile})` })}</p>

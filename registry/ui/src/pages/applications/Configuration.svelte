@@ -1,6 +1,8 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { SvelteSet } from "svelte/reactivity";
   import { ApiError, path, request } from "../../lib/api";
+  import { hasDraft } from "../../lib/draft.svelte";
   import { searchable, textFilter } from "../../lib/filter";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
@@ -11,8 +13,9 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { NO_PROFILE, profileName, profileOf, profileQuery, profilesOf } from "./fleet";
-  import { digestOf, exactly, overriddenFor, settingsOf, textOf, type Application, type Proposal, type Setting, type Status } from "./releases";
+  import { exactly, overriddenFor, settingsOf, textOf, valueDraft, versionOf, type Application, type Proposal, type Setting, type Status } from "./releases";
   import ValueForm from "./ValueForm.svelte";
+  import WholeFiles from "./WholeFiles.svelte";
   import { t } from "./words";
 
   /** The merged configuration. It loads again when `version` changes. Secrets stay on the servers. */
@@ -24,6 +27,7 @@
     rows?: ReturnType<typeof rowOf>[];
     text?: string;
     digest?: string | null;
+    release?: number;
     refusal?: ApiError;
   }
 
@@ -36,11 +40,11 @@
   const report = $derived(status?.Instances.find((each) => each.Release && each.Instance === instance && ["", each.Node].includes(parameter("node"))));
   const profiles = $derived(profilesOf(app, status?.Instances ?? []));
   const profile = $derived(report ? profileOf(report) : parameter("profile") || ([...profiles.keys()][0] ?? NO_PROFILE));
-  /** Set if the instance may run something else than it is served. */
-  const release = $derived(report?.Canary || report?.Release !== status?.Release ? report?.Release : undefined);
+  /** With an instance, the servers choose the release that it gets. */
+  const selection = $derived({ ...profileQuery(profile), instance: instance || undefined, node: report?.Node || parameter("node") || undefined });
   const elsewhere = $derived(profiles.get(profile)?.filter((each) => each.Release !== status?.Release).length);
   const format = $derived(FORMATS.has(parameter("format")) ? parameter("format") : "");
-  const choice = $derived([profile, instance, release, format].join("/"));
+  const choice = $derived(JSON.stringify([selection, format]));
 
   function rowOf([name, setting]: [string, Setting]) {
     const text = setting.Masked ? "" : textOf(setting.Value);
@@ -49,14 +53,14 @@
 
   async function load(): Promise<{ value: Merged }> {
     const asked = choice;
-    const query = { ...profileQuery(profile), release, format: format || undefined };
+    const query = { ...selection, format: format || undefined };
     try {
       if (!format) {
-        const { settings, digest } = await settingsOf(app.Name, query);
-        return { value: { asked, digest, rows: settings.map(rowOf) } };
+        const { settings, ...version } = await settingsOf(app.Name, query);
+        return { value: { asked, ...version, rows: settings.map(rowOf) } };
       }
       const response = await request("GET", path("/v1/appconfig", app.Name), { ...query, masked: true });
-      return { value: { asked, digest: digestOf(response), text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
+      return { value: { asked, ...versionOf(response), text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
     } catch (problem) {
       if (problem instanceof ApiError && [400, 403, 404, 422].includes(problem.status)) return { value: { asked, refusal: problem } };
       throw problem;
@@ -65,12 +69,12 @@
 
   const merged = new Reloaded(load);
   $effect(() => {
-    void [version, choice];
+    void [version, choice, report?.Canary, report?.Release];
     merged.reload();
   });
 
   // The values of one profile must never appear under the name of another.
-  const { rows, text, digest, refusal } = $derived<Partial<Merged>>(merged.value?.asked === choice ? merged.value : {});
+  const { rows, text, digest, release, refusal } = $derived<Partial<Merged>>(merged.value?.asked === choice ? merged.value : {});
   const shown = $derived.by(() => {
     const fits = textFilter();
     return rows?.filter((row) => fits(row.searched));
@@ -78,6 +82,16 @@
   const open = new SvelteSet<string>();
   const named = $derived(profile === NO_PROFILE ? [] : profile.split(","));
   let isAdding = $state(false);
+
+  // A form with a draft is open when its table appears.
+  const hasRows = $derived(rows !== undefined);
+  $effect(() => {
+    void [hasRows, profile];
+    untrack(() => {
+      for (const { name } of rows ?? []) if (hasDraft(valueDraft(app.Name, named, name))) open.add(name);
+      isAdding ||= hasDraft(valueDraft(app.Name, named));
+    });
+  });
 </script>
 
 <div class="row controls">
@@ -105,7 +119,9 @@
   {/if}
 </div>
 {#if isAdding}<div class="card">{#key profile}<ValueForm app={app.Name} profiles={named} {propose} />{/key}</div>{/if}
-{#if report?.Digest && digest && report.Digest !== digest}
+{#if report && release && release !== report.Release}
+  <Notice kind="warn" title={t("getsValues", { instance, number: String(release), reported: String(report.Release) })} />
+{:else if report?.Digest && digest && report.Digest !== digest}
   <Notice kind="warn" title={t("otherValues", { instance, number: String(report.Release) })} />
 {:else if report}
   <p>{t(report.Health === "critical" ? "ranValues" : report.State === "fetched" ? "fetchedValues" : "runsValues", { instance, number: String(report.Release) })}</p>
@@ -131,7 +147,7 @@
       {#snippet row(row)}
         <div class="line">
           <button class="setting mono" aria-expanded={open.has(row.name)} onclick={() => open.delete(row.name) || open.add(row.name)}>
-            <strong class="cut">{row.name}</strong>
+            <strong class="cut" title={row.name}>{row.name}</strong>
             <span class="value">
               {#if row.Masked}<Icon name="sessions" size={14} /><span class="faint">{t("secret")}</span>{:else}<span class="cut">{row.text.slice(0, SHOWN_MAX)}</span>{/if}
               <span class="pencil" title={t("edit")}><Icon name="edit" size={14} /></span>
@@ -148,6 +164,7 @@
 {:else if rows}
   <Notice title={t(rows.length ? "nothing" : "empty")} />
 {/if}
+{#if rows}{#key choice}<WholeFiles app={app.Name} {selection} {release} />{/key}{/if}
 
 <style>
   .controls { gap: 0.5rem 1.2rem; }

@@ -19,7 +19,9 @@
   <details class="inside" open={Boolean(tone)}>
     <summary><h2>{t(rollout.Rejected ? "rejectedTitle" : `${outcome}Title`, { number })}{#if isFailing}{t("butFailing", { n: total - healthy, total })}{/if}</h2></summary>
     <div class="stack">
-      {#if outcome === "untried" || outcome === "unconfirmed"}<p>{t(`${outcome}About`)}</p>{/if}
+      {#if outcome === "untried" || outcome === "unconfirmed" || outcome === "failed"}<p>{t(`${outcome}About`)}</p>{/if}
+      {#if rollout.ApprovedBy}<p>{t("approvedBy", { name: rollout.ApprovedBy })}</p>{/if}
+      {#if rollout.RejectedBy}<p>{t("rejectedBy", { name: rollout.RejectedBy })}</p>{/if}
       {#if rollout.Reason}<p class="reason"><span class="faint">{t("recorded")}</span> {rollout.Reason}</p>{/if}
       {#if rollout.Phase === "returning"}<p>{t("returningAbout")}</p>{/if}
       {#if rollout.Phase === "baking"}<p>{t("stillWatched")}</p>{/if}

@@ -1,45 +1,75 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { ApiError, send } from "../../lib/api";
+  import { Draft } from "../../lib/draft.svelte";
+  import { pulse } from "../../lib/pulse.svelte";
+  import { inOwnWords } from "../../lib/refusals";
   import type { Api } from "../../lib/schema";
-  import { say } from "../../lib/toasts.svelte";
+  import { inPlace, say } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Changes from "./Changes.svelte";
   import Gaps from "./Gaps.svelte";
-  import { plannedFor, planOf, type Plan, type Proposal } from "./releases";
+  import { isMade, plannedFor, planOf, type Plan, type Proposal, type Sent } from "./releases";
   import { t } from "./words";
 
-  /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. */
-  const { proposal, close }: { proposal: Proposal; close: (isReleased: boolean) => void } = $props();
+  /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. `newest` is the application's last release. */
+  const { proposal, newest, close }: { proposal: Proposal; newest: number; close: (isReleased: boolean) => void } = $props();
 
   const CONFLICT = 409;
 
-  let message = $state("");
+  const { fields, drop } = untrack(() => new Draft(`release/${proposal.app}/${JSON.stringify([Object.keys(proposal.body), proposal.body.Set?.[0]?.Name])}`, { message: "" }));
+  const { app, done } = untrack(() => proposal);
   let isRunning = $state(false);
   let refusal = $state("");
   let attempts = $state(0);
   let isForced = $state(false);
   let keepsOwn = $state(false);
-  let isUnknown = $state(false);
+  /** A release whose answer was lost. It may still arrive, so the dialog looks for it until it closes. */
+  let lost = $state.raw<Sent>();
+  let hasLooked = $state(false);
+  const fail = inPlace((problem) => (refusal = problem.message));
 
   const wanted = $derived({ ...proposal.body, Force: isForced || undefined, KeepOwn: keepsOwn || undefined });
   const planned = $derived((void attempts, plannedFor(wanted, proposal.undoes)));
   /** Whether a refused change is only refused because a profile keeps a value of its own. */
   const passesIfKept = async (): Promise<boolean> => !!wanted.Set && !keepsOwn && planOf({ ...wanted, KeepOwn: true }).then(() => true, () => false);
 
-  async function release(body: Api["ReleaseBody"], { Base }: Plan): Promise<void> {
+  async function release(body: Api["ReleaseBody"], plan: Plan): Promise<void> {
+    const message = fields.message || (body.Rollback ? "" : proposal.title);
+    const sent = { plan, message, newest };
     isRunning = true;
+    refusal = "";
     try {
-      const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base, Message: message || (body.Rollback ? "" : proposal.title) });
-      for (const { Reason } of outcome.Stopped) say(Reason, { isProblem: true });
-      close(outcome.Changed);
+      const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base: plan.Base, Message: message });
+      for (const { Reason } of outcome.Stopped) say(inOwnWords(Reason), { isProblem: true });
+      finish(outcome.Changed);
     } catch (problem) {
-      refusal = (problem as Error).message;
-      isUnknown = problem instanceof ApiError && problem.isOutcomeUnknown;
+      fail(problem);
+      if (problem instanceof ApiError && problem.isOutcomeUnknown) [lost, hasLooked] = [sent, false];
       if (problem instanceof ApiError && problem.status === CONFLICT) attempts += 1;
     }
     isRunning = false;
   }
+
+  function finish(isReleased: boolean): void {
+    drop();
+    if (isReleased) done?.();
+    close(isReleased);
+  }
+
+  $effect(() => {
+    void pulse.beats;
+    if (!lost || isRunning) return;
+    let isCurrent = true;
+    const found = (wasMade: boolean) => {
+      if (!isCurrent) return;
+      hasLooked = true;
+      if (wasMade) (say(t("wasMade")), finish(true));
+    };
+    isMade(app, lost).then(found, () => {}); // the next beat tries again
+    return () => (isCurrent = false);
+  });
 </script>
 
 {#snippet course({ Action, Release, State, AfterApproval, Reason, Replaces, RollbackOf, Steps, Bake, Gaps: gaps }: Plan["Applications"][number])}
@@ -60,28 +90,28 @@
   {/if}
 {/snippet}
 
-<Dialog wide title="{proposal.app}: {proposal.title}" bind:open={() => true, (isOpen) => isOpen || close(false)}>
+<Dialog wide title="{proposal.app}: {proposal.title}" isBusy={isRunning} bind:open={() => true, (isOpen) => isOpen || close(false)}>
   <div class="stack">
-    <label class="field">{t("reason")}<input bind:value={message} maxlength="1024" placeholder={proposal.title} /></label>
-    {#if refusal}<Notice kind="bad" title={t(isUnknown ? "outcomeUnknown" : "refused")}>{refusal}</Notice>{/if}
+    <label class="field">{t("reason")}<input bind:value={fields.message} maxlength="1024" placeholder={proposal.title} /></label>
+    {#if refusal}<Notice kind="bad" title={t(!lost ? "refused" : hasLooked ? "notFound" : "outcomeUnknown")}>{refusal}</Notice>{/if}
     {#if isForced}<Notice kind="bad" title={t("forcedAbout")} />{/if}
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>
     {:then { plan }}
       {#if plan.AlsoEnds?.length}<Notice kind="warn" title={t("alsoEnds", { numbers: [plan.Undoes, ...plan.AlsoEnds].join(", ") })} />{/if}
-      {#each plan.Stopped as { Reason }}<Notice kind="bad" title={t("hasRolledBack")}>{Reason}</Notice>{/each}
+      {#each plan.Stopped as { Reason }}<Notice kind="bad" title={t("hasRolledBack")}>{inOwnWords(Reason)}</Notice>{/each}
       {#each plan.Applications as each}{@render course(each)}{/each}
       {#if plan.Applications.every((each) => each.Action !== "ends")}
         <Changes difference={plan} />
       {:else}
-        {#each plan.Warnings as title}<Notice kind="warn" {title} />{/each}
+        {#each plan.Warnings as warning}<Notice kind="warn" title={inOwnWords(warning)} />{/each}
       {/if}
     {:catch problem}
       <Notice kind="bad" title={t("wouldRefuse")}>{problem.message}</Notice>
     {/await}
   </div>
   {#snippet actions()}
-    <button class="button" onclick={() => close(false)}>{t("cancel")}</button>
+    <button class="button" onclick={() => finish(false)}>{t("cancel")}</button>
     {#await planned then { body, plan }}
       {#if proposal.body.Resume && plan.Stopped.length}<button class="button" onclick={() => (isForced = true)}>{t("force")}</button>{/if}
       <button class="button main" disabled={isRunning || !plan.Changed} onclick={() => release(body, plan)}>{t(proposal.isRejection ? "reject" : proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>

@@ -1,5 +1,7 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { get, path, send } from "../../lib/api";
+  import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
   import { moment } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
@@ -16,7 +18,7 @@
 
   const LISTED_MAX = 20;
 
-  let comment = $state("");
+  const { fields, drop } = untrack(() => new Draft(`approve/${number}`, { comment: "" }));
 
   const close = () => router.filter("release", "");
 
@@ -32,7 +34,8 @@
   const loaded = load();
 
   async function approve(): Promise<void> {
-    if (!(await attempt(() => send("PUT", path("/v1/release/approve", number), { reason: comment || undefined }), t("approved", { number })))) return;
+    if (!(await attempt(() => send("PUT", path("/v1/release/approve", number), { reason: fields.comment || undefined }), t("approved", { number })))) return;
+    drop();
     onApproved();
     close();
   }
@@ -75,7 +78,7 @@
             <div class="card lines">{#each found.Lines as line}<pre class={{ plus: line.startsWith("+"), minus: line.startsWith("-") }}>{line}</pre>{/each}</div>
           </details>
         {/if}
-        {#if approvable.length}<label class="field">{t("approving", { apps: approvable.join(", ") })}<input bind:value={comment} maxlength="500" placeholder={t("comment")} /></label>{/if}
+        {#if approvable.length}<label class="field">{t("approving", { apps: approvable.join(", ") })}<input bind:value={fields.comment} maxlength="500" placeholder={t("comment")} /></label>{/if}
       {:catch problem}
         <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
       {/await}

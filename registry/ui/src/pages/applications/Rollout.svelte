@@ -1,7 +1,9 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { createSubscriber } from "svelte/reactivity";
   import { guard } from "../../lib/access/guard";
   import { path, send } from "../../lib/api";
+  import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
   import { duration } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
@@ -29,7 +31,7 @@
   const toggle = $derived(rollout.Paused ? "resume" : "pause");
 
   let isPromoting = $state(false);
-  let reason = $state("");
+  const draft = untrack(() => new Draft(`promote/${app}/${number}`, { reason: "" }));
 
   const steer = (verb: string, why = "") => send("PUT", path(`/v1/release/${verb}`, app), { reason: why || undefined, release: verb === "promote" ? number : undefined });
   const takeBack = () => propose(undoing(app, rollout.Release, isWaiting));
@@ -60,10 +62,10 @@
     <Gaps gaps={rollout.Gaps} />
   </div>
 </section>
-<Confirm bind:open={isPromoting} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} run={() => steer("promote", reason)}>
+<Confirm bind:open={isPromoting} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} {draft} run={() => steer("promote", draft.fields.reason)}>
   <div class="stack">
     <p>{t("promoteAbout", { app })}</p>
-    <label class="field">{t("reason")}<input bind:value={reason} maxlength="500" /></label>
+    <label class="field">{t("reason")}<input bind:value={draft.fields.reason} maxlength="500" /></label>
   </div>
 </Confirm>
 

@@ -28,7 +28,12 @@ export interface Proposal {
   /** For a rollback: the release that the page has shown, and whether that waits for approval. */
   undoes?: number;
   isRejection?: boolean;
+  /** Called once it is released. */
+  done?: () => void;
 }
+
+/** The name of the draft of a value; without `name`, of a new value. */
+export const valueDraft = (app: string, profiles: string[], name = ""): string => `value/${app}/${profiles.join()}/${name}`;
 
 export const undoing = (app: string, number: number, isRejection = false): Proposal => ({
   app,
@@ -78,12 +83,12 @@ export function overriddenFor({ Key }: Setting): string | undefined {
 }
 
 /** The merged values with their origins. Secrets stay on the servers. */
-export async function settingsOf(app: string, query: Query): Promise<{ settings: [string, Setting][]; digest: string | null }> {
+export async function settingsOf(app: string, query: Query): Promise<{ settings: [string, Setting][]; digest: string | null; release: number }> {
   const response = await request("GET", path("/v1/appconfig", app), { ...query, masked: true, origins: true });
-  return { settings: Object.entries(await exactly<Record<string, Setting>>(response)), digest: digestOf(response) };
+  return { settings: Object.entries(await exactly<Record<string, Setting>>(response)), ...versionOf(response) };
 }
 
-export const digestOf = (response: Response) => response.headers.get("X-Registry-Digest");
+export const versionOf = ({ headers }: Response) => ({ digest: headers.get("X-Registry-Digest"), release: Number(headers.get("X-Registry-Release")) });
 
 export const difference = (number: number, app: string) =>
   request("GET", path("/v1/release/diff", String(number)), { app: app || undefined }).then(exactly<Api["ReleaseComparisonObject"]>);
@@ -106,6 +111,21 @@ export async function plannedFor(body: Api["ReleaseBody"], undoes?: number): Pro
     if (ending.includes(undoes)) return { body, plan };
     throw problem;
   }
+}
+
+/** A plan that was sent to `apply`. `newest` is the last release before it. */
+export interface Sent {
+  plan: Plan;
+  message: string;
+  newest: number;
+}
+
+/** Looks whether a plan has been carried out, after the answer to its `apply` was lost. */
+export async function isMade(app: string, { plan, message, newest }: Sent): Promise<boolean> {
+  const { value: releases } = await releasesOf(app);
+  const isEnded = ({ Applications }: Release) => Applications.some((each) => each.Application === app && (each.State === "aborted" || each.Withdrawn));
+  if (plan.Undoes) return releases.some((each) => each.Number === plan.Undoes && isEnded(each));
+  return releases.some((each) => each.Number > newest && (!message || each.Message === message));
 }
 
 export const overridesOf = async (app: string): Promise<{ value: Override[] }> => ({

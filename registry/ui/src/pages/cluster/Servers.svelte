@@ -5,7 +5,7 @@
   import { language } from "../../lib/words";
   import Confirm from "../../parts/Confirm.svelte";
   import type { Cluster, Server } from "./servers";
-  import { tolerance } from "./servers";
+  import { isKnown, tolerance } from "./servers";
   import { t } from "./words";
 
   const { cluster, isOnEngine }: { cluster: Cluster; isOnEngine: boolean } = $props();
@@ -22,6 +22,8 @@
   }
 
   const role = (server: Server) => t(server.Leader ? "leader" : server.Voter ? "follower" : "nonvoter");
+
+  const figure = (server: Server, value: number) => (isKnown(server) ? value.toLocaleString(language) : "–");
 
   function contact(server: Server): string {
     if (server.Leader || server.LastContactMs < 0) return "–";
@@ -53,9 +55,9 @@
             <td><span class={["role", server.Leader && "leader"]}>{role(server)}</span></td>
             <td class={server.Healthy ? "good" : "bad"}>{t(server.Healthy ? "healthy" : "unhealthy")}</td>
             <td>{server.Version}</td>
-            <td class="number">{server.CommitIndex.toLocaleString(language)}</td>
-            <td class="number">{server.AppliedIndex.toLocaleString(language)}</td>
-            <td class="number">{server.Leader ? "–" : server.LagEntries.toLocaleString(language)}</td>
+            <td class="number">{figure(server, server.CommitIndex)}</td>
+            <td class="number">{figure(server, server.AppliedIndex)}</td>
+            <td class="number">{server.Leader ? "–" : figure(server, server.LagEntries)}</td>
             <td class="number">{contact(server)}</td>
             <td class="number">
               {#if !server.Leader && server.Voter && server.Healthy}

@@ -9,11 +9,14 @@ export type Cluster = Api["ClusterObject"];
 /** The progress of the log at one time. `LagEntries` has the followers by ID. */
 export type Sample = Omit<Api["SampleObject"], "AgeMs"> & { atS: number };
 
+/** A new leader knows nothing about a server until that has accepted an entry from it. */
+export const isKnown = (server: Server): boolean => server.AppliedIndex > 0;
+
 export function sampleOf({ Servers }: Cluster): Sample {
   return {
     atS: Date.now() / 1000,
     CommitIndex: Math.max(0, ...Servers.map((server) => server.CommitIndex)),
-    LagEntries: Object.fromEntries(Servers.filter((server) => !server.Leader).map((server) => [server.ID, server.LagEntries])),
+    LagEntries: Object.fromEntries(Servers.filter((server) => !server.Leader && isKnown(server)).map((server) => [server.ID, server.LagEntries])),
   };
 }
 

@@ -22,11 +22,11 @@
 
   /** The list of events has no stream, so the page uses blocking reads of this length. */
   const WAIT = "5m";
-  const events = new Latest<Events>(async (signal, last) => {
+  const events: Latest<Events> = new Latest(async (signal, last) => {
     const query = last && { index: last.index, wait: WAIT };
     const response = await request("GET", "/v1/event/list", query, { signal });
     const list: UserEvent[] = await response.json();
-    if (!last) for (const event of list) old.add(event.ID);
+    if (!events.value) for (const event of list) old.add(event.ID);
     return { list, index: response.headers.get("X-Consul-Index") ?? "" };
   });
 

@@ -1,11 +1,12 @@
 <script lang="ts">
   import { SvelteMap } from "svelte/reactivity";
-  import { guard, writeDenial } from "../../lib/access/guard";
+  import { folderDenial, guard, writeDenial } from "../../lib/access/guard";
   import { offer, type Action } from "../../lib/actions.svelte";
   import { router } from "../../lib/router.svelte";
   import { bytes } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
+  import Denied from "../../parts/access/Denied.svelte";
   import Empty from "../../parts/access/Empty.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Favourite from "../../parts/Favourite.svelte";
@@ -44,6 +45,7 @@
       goneAbout: "It has no keys. They may have been deleted or moved.",
       inIt: "Contents of {name}",
       drafts: "You have not saved these keys yet",
+      empty: "This folder is empty",
     },
     {
       newKey: "新建键",
@@ -57,6 +59,7 @@
       goneAbout: "其中没有键，可能已被删除或移动。",
       inIt: "{name} 中的内容",
       drafts: "以下键尚未保存",
+      empty: "此文件夹为空",
     },
   );
 
@@ -96,7 +99,7 @@
   const byIcon = $derived<Action[]>([
     { title: own("import"), icon: "upload", run: () => (dialog = "import"), denial: ofFolder },
     ...(names.length ? [{ title: own("export"), icon: "download", run: () => attempt(save) } satisfies Action] : []),
-    ...(name && names.length ? [{ title: t("delete"), icon: "trash", run: () => (dialog = "delete"), denial: writeDenial("key", name, "all") } satisfies Action] : []),
+    ...(name && tree.folders.has(name) ? [{ title: t("delete"), icon: "trash", run: () => (dialog = "delete"), denial: writeDenial("key", name, "all") } satisfies Action] : []),
   ]);
   offer(() => [{ title: own("newKey"), icon: "plus", run: () => (dialog = "new"), denial: ofFolder }, ...byIcon]);
 </script>
@@ -140,6 +143,10 @@
       {/snippet}
     </LongList>
   </div>
+{:else if name && tree.folders.has("") && folderDenial(name)}
+  <Denied reason={folderDenial(name)} />
+{:else if name && tree.folders.has(name)}
+  <Notice icon="folder" title={own("empty")}>{own("noneAbout")}</Notice>
 {:else if tree.folders.has(name)}
   <Empty of="key"><Notice icon="kv" title={own("none")}>{own("noneAbout")}</Notice></Empty>
 {:else if tree.folders.has("") && !tree.open.has(name)}

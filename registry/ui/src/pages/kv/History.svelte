@@ -1,5 +1,8 @@
 <script lang="ts">
+  import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { Draft } from "../../lib/draft.svelte";
+  import { moment } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Ago from "../../parts/Ago.svelte";
   import Confirm from "../../parts/Confirm.svelte";
@@ -22,7 +25,7 @@
       title: "History",
       now: "now",
       unknown: "unknown time",
-      same: "The value is the same as in the previous version",
+      same: "Both versions have the same value",
       restore: "Restore this version",
       restoreAbout: "The key gets the value and flags of this version. The current value stays in the history.",
       restored: "Restored",
@@ -33,12 +36,14 @@
       hidden: "Earlier values need the right to write this key",
       unkept: "No versions are kept of this key",
       keep: "To keep them, add its prefix to this setting on every server:",
+      compare: "Compare with",
+      previous: "the previous version",
     },
     {
       title: "历史",
       now: "当前",
       unknown: "时间未知",
-      same: "值与上一个版本相同",
+      same: "两个版本的值相同",
       restore: "恢复此版本",
       restoreAbout: "该键将恢复为此版本的值和标志。当前值会保留在历史中。",
       restored: "已恢复",
@@ -49,6 +54,8 @@
       hidden: "查看历史值需要此键的写权限",
       unkept: "未保存此键的版本",
       keep: "如需保存，请在每台服务器的此项设置中添加它的前缀：",
+      compare: "对比",
+      previous: "上一个版本",
     },
   );
 
@@ -57,7 +64,9 @@
   let problem = $state("");
   let chosen = $state(0);
   let isAsking = $state(false);
-  let reason = $state("");
+  /** The version to compare with; 0 for the previous one. */
+  let other = $state(0);
+  const draft = untrack(() => new Draft(`restore/${name}`, { reason: "" }));
 
   $effect(() => {
     void index; // each write adds a version
@@ -70,14 +79,15 @@
   });
 
   const version = $derived(versions.find((each) => each.Index === chosen) ?? versions[0]);
-  const compared = $derived(versions[version ? versions.indexOf(version) + 1 : 0]);
+  const compared = $derived(versions.find((each) => each.Index === other) ?? versions[version ? versions.indexOf(version) + 1 : 0]);
+  const titleOf = (each: Version) => [each.Time ? moment(Date.parse(each.Time)) : own("unknown"), authorOf(each), each.Reason].filter(Boolean).join(" · ");
   const textIn = (each: Version | undefined) => (each?.Value ? textOf(bytesOf(each.Value)) : "");
   const before = $derived(textIn(compared));
   const after = $derived(textIn(version));
 
   async function run(): Promise<void> {
-    await restore(name, version!.Index, reason);
-    [chosen, reason] = [0, ""];
+    await restore(name, version!.Index, draft.fields.reason);
+    chosen = other = 0;
     written(name);
   }
 </script>
@@ -103,9 +113,14 @@
     </ol>
     <div class="shown">
       <header class="row">
-        <span class="faint">{own("differs")}</span>
+        <label class="faint">{own("compare")}
+          <select bind:value={other}>
+            <option value={0}>{own("previous")}</option>
+            {#each versions as each (each.Index)}<option value={each.Index}>{titleOf(each)}</option>{/each}
+          </select>
+        </label>
         {#if version.Index !== index && !version.Deleted && !version.Erased}
-          <button class="button push" {@attach guard(writeDenial("key", name))} onclick={() => (isAsking = true)}>{own("restore")}</button>
+          <button class="button push" {@attach guard(writeDenial("key", name))} onclick={() => ([chosen, isAsking] = [version.Index, true])}>{own("restore")}</button>
         {/if}
       </header>
       {#if version.Erased || compared?.Erased}<p class="faint">{own("erased")}</p>
@@ -115,10 +130,10 @@
       {:else}<Difference {before} {after} format={formatOf(name, after)} label={own("differs")} />{/if}
     </div>
   </section>
-  <Confirm bind:open={isAsking} title={own("restore")} action={own("restore")} done={own("restored")} {run}>
+  <Confirm bind:open={isAsking} title={own("restore")} action={own("restore")} done={own("restored")} {draft} {run}>
     <div class="stack">
       <p>{own("restoreAbout")}</p>
-      <label class="reason-field">{t("reason")}<input bind:value={reason} maxlength="500" placeholder={t("reasonHint")} /></label>
+      <label class="reason-field">{t("reason")}<input bind:value={draft.fields.reason} maxlength="500" placeholder={t("reasonHint")} /></label>
     </div>
   </Confirm>
 {/if}
@@ -133,6 +148,7 @@
   .now { color: var(--good); background: var(--good-bg); }
   .bad { color: var(--bad); background: var(--bad-bg); }
   header { min-height: 3.3rem; padding: 0.6rem 0.9rem; border-bottom: 1px solid var(--line); }
+  select { max-width: min(18rem, 60vw); }
   p.faint { padding: 1.5rem; text-align: center; }
   .reason-field { display: grid; gap: 0.25rem; }
   @media (max-width: 48rem) {

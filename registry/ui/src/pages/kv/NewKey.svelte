@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
@@ -27,23 +28,30 @@
     },
   );
 
-  let name = $state(untrack(() => folder));
+  const { fields, drop } = untrack(() => new Draft(`new-key/${folder}`, { name: folder }));
+  const { name } = $derived(fields);
   const isNamed = $derived(!!name.trim() && !name.trim().endsWith("/"));
 
   function go(event: SubmitEvent): void {
     event.preventDefault();
+    const address = placeOf(name.trim(), { edit: "1" });
+    finish();
+    router.go(address);
+  }
+
+  function finish(): void {
+    drop();
     close();
-    router.go(placeOf(name.trim(), { edit: "1" }));
   }
 </script>
 
 <Dialog title={own("title")} bind:open={() => true, (isOpen) => isOpen || close()}>
   <form id="new-key" class="stack" onsubmit={go}>
-    <label>{own("name")}<input class="mono" bind:value={name} required spellcheck="false" autocapitalize="off" /></label>
+    <label>{own("name")}<input class="mono" bind:value={fields.name} required spellcheck="false" autocapitalize="off" /></label>
     <p class="faint small">{name !== folder && name.endsWith("/") ? own("folder") : own("about")}</p>
   </form>
   {#snippet actions()}
-    <button class="button" onclick={close}>{t("cancel")}</button>
+    <button class="button" onclick={finish}>{t("cancel")}</button>
     <button class="button main" form="new-key" {@attach guard(isNamed ? writeDenial("key", name) : "")} disabled={!isNamed}>{own("next")}</button>
   {/snippet}
 </Dialog>

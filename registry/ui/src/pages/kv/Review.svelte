@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { say } from "../../lib/toasts.svelte";
+  import { Draft } from "../../lib/draft.svelte";
+  import { inPlace, say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
@@ -64,9 +65,10 @@
 
   /** The stored version that is compared and replaced. */
   let shown = $state.raw(untrack(() => entry));
-  let reason = $state("");
+  const { fields, drop } = untrack(() => new Draft(`save/${name}`, { reason: "" }));
   let isSaving = $state(false);
   let failure = $state("");
+  const fail = inPlace((problem) => (failure = problem.message));
 
   const before = $derived(textOf(bytesOf(shown?.Value ?? null)) ?? "");
   /** Computed once per version, so that the editor stays mounted during typing. */
@@ -77,22 +79,23 @@
     isSaving = true;
     failure = "";
     try {
-      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags: flags ?? shown?.Flags, reason })) {
+      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags: flags ?? shown?.Flags, reason: fields.reason })) {
         say(own("saved"));
         written(name);
+        drop();
         return finish();
       }
       await reload();
       shown = entry;
     } catch (problem) {
-      failure = problem instanceof Error ? problem.message : String(problem);
+      fail(problem);
     } finally {
       isSaving = false;
     }
   }
 </script>
 
-<Dialog wide title={own("title", { name })} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Dialog wide title={own("title", { name })} isBusy={isSaving} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
     {#if failure}<Notice kind="bad" title={failure} />{/if}
     {#if isConflict}
@@ -107,11 +110,11 @@
         {#key shown}<Difference {before} after={text} {format} label={own("yours")} onEdit={(edited) => (text = edited)} />{/key}
       </div>
     {/if}
-    <label>{t("reason")}<input bind:value={reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
+    <label>{t("reason")}<input bind:value={fields.reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
   </div>
   {#snippet actions()}
-    {#if isConflict && shown}<button class="button" onclick={finish}>{own("theirs")}</button>{/if}
-    <button class="button" onclick={close}>{t("cancel")}</button>
+    {#if isConflict && shown}<button class="button" onclick={() => (drop(), finish())}>{own("theirs")}</button>{/if}
+    <button class="button" onclick={() => (drop(), close())}>{t("cancel")}</button>
     <button class="button main" disabled={isSaving} onclick={save}>{own(problem ? "anyway" : "save")}</button>
   {/snippet}
 </Dialog>

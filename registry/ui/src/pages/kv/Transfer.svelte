@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
   import { attempt } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
@@ -44,8 +45,8 @@
     },
   );
 
-  let wanted = $state(untrack(() => name));
-  let reason = $state("");
+  const { fields, drop } = untrack(() => new Draft(`${isMove ? "move" : "copy"}/${name}`, { wanted: name, reason: "" }));
+  const { wanted, reason } = $derived(fields);
   let isReading = $state(false);
   let changes = $state.raw<Change[]>();
 
@@ -79,18 +80,20 @@
   }
 
   function finished(): void {
+    const address = placeOf(target);
+    drop();
     close();
-    router.go(placeOf(target));
+    router.go(address);
   }
 </script>
 
-<Dialog title={own(isMove ? "move" : "copy", { name })} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Dialog title={own(isMove ? "move" : "copy", { name })} isBusy={isReading} bind:open={() => true, (isOpen) => isOpen || close()}>
   {#if changes}
     <Apply {changes} {reason} action={own(isMove ? "goMove" : "goCopy")} needsConfirmation={false} {finished} />
   {:else}
     <form class="stack" {onsubmit}>
-      <label>{own("to")}<input class="mono" bind:value={wanted} required spellcheck="false" autocapitalize="off" /></label>
-      <label>{t("reason")}<input bind:value={reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
+      <label>{own("to")}<input class="mono" bind:value={fields.wanted} required spellcheck="false" autocapitalize="off" /></label>
+      <label>{t("reason")}<input bind:value={fields.reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
       <p class="faint small">{problem || denial || own(isMove ? "moveAbout" : "copyAbout")}</p>
       <button class="button main" disabled={!!problem || isReading} {@attach guard(denial)}>{own(isMove ? "goMove" : "goCopy")}</button>
     </form>

@@ -1,4 +1,4 @@
-/** Unsaved edits. They survive a reload only if access control is off. */
+/** Unsaved edits of keys. Unlike other drafts, they also survive a reload, but only if access control is off. */
 
 import { identity } from "../../lib/access/identity.svelte";
 import { router } from "../../lib/router.svelte";
@@ -12,12 +12,13 @@ export interface Draft {
   time: number;
 }
 
+const store = () => identity().store(sessionStorage, identity().drafts);
 const prefix = (): string => `registry.draft.${router.place.datacenter}/`;
 
 /** The draft of one key, bound to the datacenter and identity at the time of construction. */
 export class KeyDraft {
   readonly #name: string;
-  readonly #store = identity().store(sessionStorage);
+  readonly #store = store();
 
   constructor(key: string) {
     this.#name = prefix() + key;
@@ -45,6 +46,6 @@ export class KeyDraft {
 
 export function draftsBelow(folder: string): string[] {
   const start = prefix() + folder;
-  const names = [...identity().store(sessionStorage).keys()].filter((name) => name.startsWith(start));
+  const names = [...store().keys()].filter((name) => name.startsWith(start));
   return names.map((name) => name.slice(prefix().length)).sort();
 }

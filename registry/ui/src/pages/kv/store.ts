@@ -53,10 +53,10 @@ export const versionsBelow = async (prefix: string): Promise<Map<string, number>
 
 export const namesBelow = (prefix: string): Promise<string[]> => find(prefix, { keys: true }, []);
 
-/** The keys and folders that are in a folder. */
-export async function namesIn(folder: string): Promise<string[]> {
+/** The keys and folders that are in a folder, or null if it does not exist. An empty folder is a key that ends with a slash. */
+export async function namesIn(folder: string): Promise<string[] | null> {
   const names = await find<string[]>(folder, { keys: true, separator: "/" }, []);
-  return names.filter((name) => name !== folder);
+  return names.length ? names.filter((name) => name !== folder) : null;
 }
 
 /** Writes a key if its `ModifyIndex` is `cas` (0: a new key). Returns whether it was written. */

@@ -49,7 +49,7 @@ export class Tree {
     try {
       const names = await namesIn(folder);
       this.problem = "";
-      if (names.length || !folder) this.folders.set(folder, new Set(names));
+      if (names || !folder) this.folders.set(folder, new Set(names));
       else this.#forget(folder);
     } catch (problem) {
       if (isDenied(problem)) this.folders.delete(folder);
@@ -92,12 +92,12 @@ export class Tree {
   /** Handles a written or deleted key. null reloads all folders. */
   take(key: string | null, isThere: boolean): void {
     if (key === null) {
-      for (const folder of this.folders.keys()) void this.#loadSoon(folder);
+      for (const folder of ["", ...this.open, ...this.folders.keys()]) void this.#loadSoon(folder);
       return;
     }
     let folder = parentOf(key);
     while (folder && !this.folders.has(folder)) folder = parentOf(folder);
     const isShown = this.folders.get(folder)?.has(childIn(folder, key)) ?? false;
-    if (isShown !== isThere) void this.#loadSoon(folder);
+    if (key === folder || isShown !== isThere) void this.#loadSoon(folder);
   }
 }

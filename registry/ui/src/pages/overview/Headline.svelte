@@ -4,7 +4,7 @@
   import { t } from "./words";
 
   /** Summarizes the problems in one sentence. It is green only for a token that sees everything. */
-  const { found, isKnown, isPartial, isBlind }: { found: Trouble[]; isKnown: boolean; isPartial: boolean; isBlind: boolean } = $props();
+  const { found, failing, isKnown, isPartial, isBlind }: { found: Trouble[]; failing: number; isKnown: boolean; isPartial: boolean; isBlind: boolean } = $props();
 
   const kind = $derived(!isKnown ? "loading" : found.length ? "attention" : isBlind ? "blind" : isPartial ? "partial" : "fine");
   const critical = $derived(found.filter((each) => each.tone === "critical").length);
@@ -21,7 +21,7 @@
   </span>
   <div aria-live="polite">
     <h1>{t(kind, { n: found.length })}</h1>
-    <p class="faint">{kind === "loading" ? "\u00a0" : kind === "attention" ? about : t(`${kind}About`)}</p>
+    <p class="faint">{kind === "loading" ? "\u00a0" : kind === "attention" ? about : failing ? t("failingOutOfService", { n: failing }) : t(`${kind}About`)}</p>
   </div>
 </div>
 

@@ -34,7 +34,7 @@
 </script>
 
 <div class="stack">
-  <Headline {found} {isBlind} isPartial={isFiltered || now.areServersHidden} isKnown={now.isLoaded && (now.isReady || found.length > 0)} />
+  <Headline {found} failing={now.failing.value ?? 0} {isBlind} isPartial={isFiltered || now.areServersHidden} isKnown={now.isLoaded && (now.isReady || found.length > 0)} />
   {#if now.summary}<Counts summary={now.summary} {triage} />{/if}
   {#if upgrade}
     <div class="card">

@@ -3,6 +3,7 @@
 import { untrack } from "svelte";
 import { ApiError, get, isDenied } from "../../lib/api";
 import type { Triage } from "../../lib/capacity";
+import { isMaintenance, type Check } from "../../lib/catalog";
 import { connection } from "../../lib/connection.svelte";
 import { leader } from "../../lib/leader.svelte";
 import { askEngine, type LogStatus } from "../../lib/log";
@@ -30,10 +31,17 @@ const PAUSE_MS = 2000;
 /** The stream does not report a comparison of the servers, so a quiet page asks this often. */
 const COMPARISON_MS = 60_000;
 
+async function countFailing(): Promise<number> {
+  const lists = await Promise.all(["critical", "warning"].map((state) => get<Check[]>(`/v1/health/state/${state}`)));
+  return lists.flatMap(({ value }) => value).filter((each) => !isMaintenance(each)).length;
+}
+
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
   readonly steering = new Steering();
   readonly findings = new Reloaded(() => get<Api["FindingObject"][]>("/v1/operator/findings"));
+  /** How many checks fail. If nothing needs attention, they are those of instances that are out of service. */
+  readonly failing = new Reloaded(async () => ({ value: this.triage.value?.Failures.length === 0 ? await countFailing() : 0 }));
   areServersHidden = $state(false);
   summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
@@ -51,7 +59,7 @@ export class Now {
 
   constructor() {
     followWithTimeline(
-      { checks: "checks", keys: "names:" },
+      { checks: "checks", services: "services", nodes: "nodes", keys: "names:" },
       {
         index: "now",
         onConnect: this.triage.reload,
@@ -60,16 +68,16 @@ export class Now {
           void this.#count();
         },
         onChange: (topic) => {
-          if (topic === "checks") this.triage.reload();
+          if (topic !== "names:") this.triage.reload();
           this.#timer ??= setTimeout(() => void this.#count(), PAUSE_MS);
         },
       },
     );
-    const isLeaderless = $derived(leader.outage !== null);
     $effect(() => {
-      void [connection.condition, isLeaderless];
+      void [connection.condition, leader.changes];
       untrack(() => void this.#count());
     });
+    $effect(() => (void this.triage.value, untrack(this.failing.reload)));
     $effect(() => () => {
       this.#isOpen = false;
       clearTimeout(this.#timer);

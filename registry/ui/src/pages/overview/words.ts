@@ -18,7 +18,7 @@ export const t = words(
     noLeaderAbout: "Writes fail until a majority of the servers is back.",
     server: "Server unreachable",
     serverAbout: "Last contact {contact} ago",
-    serverNever: "No contact yet",
+    serverNever: "No contact since this leader was elected",
     outvoted: "Its state differs from the majority",
     differs: "Its state differs from another server's",
     differsIn: "In the {n|table|tables} {tables}",
@@ -57,6 +57,7 @@ export const t = words(
     blindAbout: "It sees no instance. To see an instance, it needs service:read for the service and node:read for its node.",
     partial: "No visible problems",
     partialAbout: "No check that your token can read is failing.",
+    failingOutOfService: "{n} {n|check is|checks are} failing, but only where an instance is out of service.",
   },
   {
     fine: "一切正常",
@@ -75,7 +76,7 @@ export const t = words(
     noLeaderAbout: "在多数服务器恢复之前无法写入。",
     server: "服务器失去联系",
     serverAbout: "上次联系在 {contact} 前",
-    serverNever: "尚未收到其消息",
+    serverNever: "自当前领导者当选以来未收到其消息",
     outvoted: "其状态与多数服务器不一致",
     differs: "其状态与另一台服务器不一致",
     differsIn: "不一致的表：{tables}",
@@ -113,5 +114,6 @@ export const t = words(
     blindAbout: "它看不到任何实例。查看实例需要该服务的 service:read 权限及其节点的 node:read 权限。",
     partial: "未发现问题",
     partialAbout: "您有权读取的检查均未失败。",
+    failingOutOfService: "有 {n} 项检查未通过，但都属于已停止服务的实例。",
   },
 );

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { language } from "../../lib/words";
   import Panels from "../../parts/Panels.svelte";
-  import { hookName, stateOf, type Plugin } from "./plugin";
+  import { errorsOf, hookName, stateOf, type Plugin } from "./plugin";
   import { t } from "./words";
 
   const { plugin }: { plugin: Plugin } = $props();
@@ -26,10 +26,11 @@
     {#each plugin.NeedsRestart as hook (hook)}
       <p class="restart text">{t("restartAbout", { hook: hookName(hook) })}</p>
     {/each}
+    {#if plugin.CheckErrorCount}<p class="failed text">{t("checkErrors", { n: plugin.CheckErrorCount, type: plugin.LastCheckError ?? "" })}</p>{/if}
     {#if !plugin.Configured}<p class="waiting text">{t("waitingAbout", { name: plugin.Name })}</p>{/if}
     <dl class="figures">
       <div><dt>{t("calls")}</dt><dd>{number(plugin.Calls)}</dd></div>
-      <div><dt>{t("errors")}</dt><dd class={{ bad: plugin.ErrorCount > 0 }}>{number(plugin.ErrorCount)}</dd></div>
+      <div><dt>{t("errors")}</dt><dd class={{ bad: errorsOf(plugin) > 0 }}>{number(errorsOf(plugin))}</dd></div>
       <div><dt>{t("mean")}</dt><dd>{number(meanMs)} ms</dd></div>
       <div><dt>{t("outstanding")}</dt><dd>{number(plugin.Outstanding)}</dd></div>
     </dl>

@@ -5,10 +5,12 @@ export type Plugin = Api["PluginObject"];
 
 export type State = "fine" | "failed" | "alone" | "restart" | "waiting";
 
+export const errorsOf = (plugin: Plugin): number => plugin.ErrorCount + (plugin.CheckErrorCount ?? 0);
+
 export function stateOf(plugin: Plugin): State {
   if (Object.keys(plugin.LeftAlone).length) return "alone";
   if (plugin.NeedsRestart.length) return "restart";
-  if (plugin.ErrorCount) return "failed";
+  if (errorsOf(plugin)) return "failed";
   return plugin.Configured ? "fine" : "waiting";
 }
 

@@ -23,6 +23,7 @@ export const t = words(
     lastErrors: "Errors",
     aloneAbout: "{hook} keeps timing out. Retrying in {seconds} s.",
     restartAbout: "{hook} takes effect after the agent restarts.",
+    checkErrors: "Its checks have raised {n} {n|exception|exceptions}, last {type}. Each made a check critical, and is that check's output.",
   },
   {
     title: "插件",
@@ -46,5 +47,6 @@ export const t = words(
     lastErrors: "错误",
     aloneAbout: "{hook} 失败次数过多，{seconds} 秒后重试。",
     restartAbout: "{hook} 在代理重启后生效。",
+    checkErrors: "其检查已抛出 {n} 次异常，最近一次是 {type}。每次异常都使检查变为严重状态，并成为该检查的输出。",
   },
 );

@@ -15,14 +15,14 @@
   const { Node, Service, Checks } = $derived(row.instance);
   const paused = $derived(maintenance(Checks, Service.ID) ?? maintenance(Checks));
   const drain = $derived(Checks.find(isMaintenance));
-  const worst = $derived(worstFirst(Checks)[0]);
-  const isFailing = $derived(row.health === "critical" || row.health === "warning");
+  const worst = $derived(worstFirst(Checks).find((each) => !isMaintenance(each)));
+  const isFailing = $derived(worst?.Status === "critical" || worst?.Status === "warning");
   /** One line: the instance's problem, or else its distinguishing details. */
   const about = $derived(
-    paused
-      ? `${paused.Name}: ${paused.Notes}`
-      : isFailing && worst
-        ? `${worst.Name}: ${worst.Output}`
+    isFailing && worst
+      ? `${worst.Name}: ${worst.Output}`
+      : paused
+        ? `${paused.Name}: ${paused.Notes}`
         : (drain?.Notes ?? Object.entries(Service.Meta ?? {}).map(([name, value]) => `${name}=${value}`).join(" · ")),
   );
 </script>
@@ -40,7 +40,7 @@
     <span class="cut mono">{row.endpoint}</span>
     <span class="cut faint small">{(Service.Tags ?? []).join(" · ")}</span>
   </span>
-  <span class="about small"><Flapping {past} /><span class={["cut", isFailing ? row.health : "faint"]} title={about}>{about}</span></span>
+  <span class="about small"><Flapping {past} /><span class={["cut", isFailing ? worst?.Status : "faint"]} title={about}>{about}</span></span>
   <span class="two small when"><span class="faint"><Since {past} /></span><Availability share={isUnchecked(Service, Checks) ? null : past.Availability} isLabelled /></span>
 </div>
 

@@ -4,13 +4,13 @@
   import { t } from "./words";
 
   /** The keys that a session holds, as links, and how many requests wait for them. */
-  const { locks, waits }: { locks: Locks; waits?: Map<string, number> } = $props();
+  const { locks, isWaiter, waits }: { locks: Locks; isWaiter: (key: string) => boolean; waits?: Map<string, number> } = $props();
 </script>
 
 <ul>
   {#each locks.Keys as key (key)}
     <li><a href={router.to("kv", `${key}/edit`)}><code>{key}</code></a>
-      {#if waits?.has(key)}<p class="faint">{t("waits", { n: waits.get(key)! })}</p>{/if}
+      {#if isWaiter(key)}<p class="faint">{t("waiter")}</p>{:else if waits?.has(key)}<p class="faint">{t("waits", { n: waits.get(key)! })}</p>{/if}
     </li>
   {/each}
 </ul>

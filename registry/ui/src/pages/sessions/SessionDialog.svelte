@@ -12,7 +12,7 @@
   import { t } from "./words";
 
   /** Shows a session and lets the user destroy it. */
-  const { session, locks }: { session: Session; locks: Locks } = $props();
+  const { session, locks, isWaiter }: { session: Session; locks: Locks; isWaiter: (key: string) => boolean } = $props();
 
   const created = $derived(changedAt(session.CreateIndex));
   let isEnding = $state(false);
@@ -33,8 +33,8 @@
 
 <Dialog bind:open={() => !isEnding, (isOpen) => isOpen || isEnding || close()} title={nameOf(session)}>
   <dl>
-    <dt>{t("holds")}</dt>
-    <dd>{#if locks.Count}<Keys {locks} {waits} />{:else}{t("nothingHeld")}{/if}</dd>
+    <dt>{t(locks.Count && locks.Keys.every(isWaiter) ? "waitsFor" : "holds")}</dt>
+    <dd>{#if locks.Count}<Keys {locks} {isWaiter} {waits} />{:else}{t("nothingHeld")}{/if}</dd>
     <dt>{t("node")}</dt>
     <dd><a href={router.to("nodes", session.Node)}>{session.Node}</a></dd>
     <dt>{t("expiry")}</dt>
@@ -61,7 +61,7 @@
 <Confirm bind:open={isEnding} title={t("ask", { name: nameOf(session) })} action={t("end")} done={t("ended")} run={end}>
   {#if locks.Count}
     <p>{session.Behavior === "delete" ? t("willDelete") : t("willRelease", { delay: delayOf(session) })}</p>
-    <Keys {locks} />
+    <Keys {locks} {isWaiter} />
   {/if}
   <p class="faint">{t("holder")}</p>
 </Confirm>

@@ -7,12 +7,16 @@
   import Icon from "../../parts/Icon.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import { followWaiters } from "./semaphores.svelte";
   import SessionDialog from "./SessionDialog.svelte";
   import { nameOf, NO_LOCKS, type Locks, type Session } from "./session";
   import { t } from "./words";
 
   /** Sessions and their locks. The URL parameter `session` selects one. */
   const { sessions, locks } = follow<{ sessions: Session[]; locks: Locks }>({ sessions: "sessions", locks: "locks" });
+
+  const isWaiter = followWaiters(() => locks.items);
+  const holds = ({ Keys }: Locks) => !Keys.every(isWaiter);
 
   const text = $derived(router.place.query.get("filter") ?? "");
   const all = $derived(
@@ -29,7 +33,7 @@
       })
       .sort(
         (a, b) =>
-          Number(b.locks.Count > 0) - Number(a.locks.Count > 0) ||
+          Number(holds(b.locks)) - Number(holds(a.locks)) ||
           collator.compare(nameOf(a.session), nameOf(b.session)) ||
           a.session.CreateIndex - b.session.CreateIndex,
       );
@@ -48,11 +52,12 @@
     <LongList items={shown} id={({ session }) => session.ID} label={t("title")} rowPx={60}>
       {#snippet row({ session, locks })}
         <button class={["line", sessions.changed.has(session.Node.toLowerCase()) && "changed"]} onclick={() => router.filter("session", session.ID)}>
-          <span class={["sign", locks.Count > 0 && "holds"]}><Icon name="sessions" size={16} /></span>
+          <span class={["sign", holds(locks) && "holds"]}><Icon name="sessions" size={16} /></span>
           <span class="what">
             <strong class="cut">{nameOf(session)}</strong>
             <span class="cut faint">
-              {#if locks.Count}<code>{locks.Keys[0]}</code>{#if locks.Count > 1}&ensp;{t("more", { n: locks.Count - 1 })}{/if}{:else}{t("nothingHeld")}{/if}
+              {#if locks.Count && !holds(locks)}{t("waiter")}: <code>{locks.Keys[0]!.slice(0, -session.ID.length)}</code>
+              {:else if locks.Count}<code>{locks.Keys[0]}</code>{#if locks.Count > 1}&ensp;{t("more", { n: locks.Count - 1 })}{/if}{:else}{t("nothingHeld")}{/if}
             </span>
           </span>
           <span class="node cut faint">{session.Node}</span>
@@ -68,7 +73,7 @@
   <Empty of="session"><Notice title={t("none")} icon="sessions">{t("noneAbout")}</Notice></Empty>
 {/if}
 {#if chosen}
-  <SessionDialog {...chosen} />
+  <SessionDialog {...chosen} {isWaiter} />
 {/if}
 
 <style>

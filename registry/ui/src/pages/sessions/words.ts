@@ -32,6 +32,8 @@ export const t = words(
     willRelease: "These keys are released, and others can lock them after {delay}:",
     willDelete: "These keys are deleted with their values:",
     holder: "The client that holds it is not told: it has to notice that its lock is gone.",
+    waiter: "Waits for a place in the semaphore",
+    waitsFor: "Waits",
   },
   {
     title: "会话",
@@ -64,5 +66,7 @@ export const t = words(
     willRelease: "以下键将被释放，{delay} 后其他客户端可以锁定：",
     willDelete: "以下键及其值将被删除：",
     holder: "持有它的客户端不会收到通知，需要自行发现锁已失效。",
+    waiter: "正在等待信号量的空位",
+    waitsFor: "等待",
   },
 );

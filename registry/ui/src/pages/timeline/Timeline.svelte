@@ -1,10 +1,12 @@
 <script lang="ts">
   import { agent } from "../../lib/agent.svelte";
+  import { copy } from "../../lib/clipboard";
   import { router } from "../../lib/router.svelte";
   import { moment } from "../../lib/shown";
+  import { attempt } from "../../lib/toasts.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Icon from "../../parts/Icon.svelte";
-  import { GROUPS } from "./entries";
+  import { GROUPS, timeOf } from "./entries";
   import { Feed, followWithTimeline } from "./feed.svelte";
   import { chosenRange, parameter, type Filter } from "./filter";
   import Range from "./Range.svelte";
@@ -35,6 +37,12 @@
     router.filter("kind", (isChosen(own) ? kinds.filter((kind) => !own.includes(kind)) : [...kinds, ...own]).join(","));
   }
 
+  /** Stops the range at this moment, and copies its address. This clock may be behind the agent's. */
+  async function share(): Promise<void> {
+    if (!filter.untilMs) router.filter("until", new Date(Math.max(Date.now(), ...feed.entries.slice(-1).map(timeOf)) + 1).toISOString());
+    await copy(location.href);
+  }
+
   /** Moves the range by its own length. */
   function move(direction: 1 | -1): void {
     const untilMs = (filter.untilMs ?? Date.now()) + direction * filter.rangeMs;
@@ -46,6 +54,7 @@
   <h1>{t("title")}</h1>
   <span class="faint">{filter.untilMs ? t("until", { time: moment(filter.untilMs) }) : t("about")}</span>
   {#if filter.untilMs}<button class="button" onclick={() => router.filter("until", "")}>{t("toNow")}</button>{/if}
+  <button class="button" onclick={() => attempt(share, t("shared"))}><Icon name="copy" size={16} />{t("share")}</button>
   <div class="row push range">
     <button class="button bare square" aria-label={t("earlier")} title={t("earlier")} onclick={() => move(-1)}><Icon name="back" /></button>
     <Range rangeMs={filter.rangeMs} />

@@ -44,6 +44,8 @@ export const t = words(
     minutes: "{n} min",
     hours: "{n} h",
     days: "{n} d",
+    share: "Copy link",
+    shared: "Copied a link to exactly this time range",
   },
   {
     title: "时间线",
@@ -88,6 +90,8 @@ export const t = words(
     minutes: "{n} 分钟",
     hours: "{n} 小时",
     days: "{n} 天",
+    share: "复制链接",
+    shared: "已复制指向此时间范围的链接",
   },
 );
 

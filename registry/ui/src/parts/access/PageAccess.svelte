@@ -20,7 +20,7 @@
   /** If no server answers, the rights do not arrive, and the page itself must report the outage. */
   const WAIT_MS = 1000;
 
-  const { token, isRevoked } = identity();
+  const { token, isRevoked, drafts } = identity();
   void loadRights();
 
   let isWaiting = $state(agent.accessControl === "enforce");
@@ -53,6 +53,7 @@
     <span class="sign"><Icon name="shield" size={26} /></span>
     <h1>{t(isRevoked ? "revoked" : token ? "needsRights" : "needsToken")}</h1>
     <p class="faint">{isRevoked ? t("revokedAbout") : t("needs", { rights })}</p>
+    {#if isRevoked && drafts.size}<p>{t("draftsKept")}</p>{/if}
     {#if token}<a class="button" href={router.to("access")}>{t("rights")}</a>{:else}<SignIn />{/if}
     {#if isRevoked}<button class="button" onclick={signOut}>{t("anonymous")}</button>{/if}
   </section>

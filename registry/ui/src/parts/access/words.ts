@@ -33,6 +33,7 @@ export const t = words(
     session: "sessions",
     event: "events",
     application: "applications",
+    draftsKept: "What you have typed is kept in this tab. Sign in to go on; without a sign-in it is discarded.",
   },
   {
     signIn: "登录",
@@ -66,5 +67,6 @@ export const t = words(
     session: "会话",
     event: "事件",
     application: "应用",
+    draftsKept: "您输入的内容保留在此标签页中。登录后可继续；不登录则会被丢弃。",
   },
 );

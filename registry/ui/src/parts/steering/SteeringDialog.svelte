@@ -1,25 +1,33 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { ApiError, send } from "../../lib/api";
+  import { Draft } from "../../lib/draft.svelte";
+  import { typedDuration } from "../../lib/durations";
   import type { Api } from "../../lib/schema";
-  import { say } from "../../lib/toasts.svelte";
+  import { inPlace, say } from "../../lib/toasts.svelte";
   import { t as catalogText } from "../catalog/words";
   import Dialog from "../Dialog.svelte";
   import Notice from "../Notice.svelte";
-  import { DRAINS, ENDANGERED_HEADER, maintCommand, TARGET, titleOf, WEIGHTS, type Steering } from "./steering.svelte";
+  import { DRAINS, ENDANGERED_HEADER, keyOf, maintCommand, TARGET, titleOf, WEIGHTS, type Steering } from "./steering.svelte";
   import { t } from "./words";
 
   /** Drains a target, ends its drain, or sets its weight. The component is created again for each. */
   const { steering }: { steering: Steering } = $props();
 
-  const { action, target: asked } = untrack(() => steering.asked!);
+  const opened = untrack(() => steering.asked!);
+  const { action, target: asked } = opened;
   const oldWeight = untrack(() => (action === "weight" ? steering.weightOf(asked) : undefined));
-  const target = $state({ Service: asked.Service ?? "", ServiceID: asked.ServiceID ?? "", Node: asked.Node ?? "", Zone: asked.Zone ?? "" });
-  let reason = $state(oldWeight?.Reason ?? "");
-  let ttl = $state("");
-  let weight = $state(oldWeight?.Weight);
+  const { fields, drop } = new Draft(`${action}/${keyOf(asked)}`, {
+    target: { Service: asked.Service ?? "", ServiceID: asked.ServiceID ?? "", Node: asked.Node ?? "", Zone: asked.Zone ?? "" },
+    reason: oldWeight?.Reason ?? "",
+    ttl: "",
+    weight: oldWeight?.Weight ?? null,
+  });
+  const { target, reason, weight } = $derived(fields);
+  const ttl = $derived(typedDuration(fields.ttl));
   let isRunning = $state(false);
   let refusal = $state.raw<unknown>();
+  const fail = inPlace((failure) => (refusal = failure));
   /** The result of an undrain after which instances stay out. The dialog stays open to show it. */
   let stillOut = $state.raw<Api["UndrainOutcomeObject"]>();
 
@@ -27,7 +35,8 @@
   const endangered = $derived(decodeURIComponent((refusal instanceof ApiError && refusal.headers?.get(ENDANGERED_HEADER)) || ""));
   const problem = $derived(refusal instanceof Error ? refusal.message : String(refusal ?? ""));
 
-  const close = () => (steering.asked = null);
+  /** A late answer must not close the next dialog. */
+  const close = () => steering.asked === opened && (steering.asked = null);
   const query = () => ({
     service: target.Service || undefined,
     "service-id": target.ServiceID || undefined,
@@ -62,10 +71,11 @@
     isRunning = true;
     try {
       await write();
+      drop();
       steering.reload();
       if (!stillOut) close();
     } catch (failure) {
-      refusal = failure;
+      fail(failure);
     }
     isRunning = false;
   }
@@ -73,7 +83,7 @@
   const WRITES = { drain, undrain, weight: setWeight };
 </script>
 
-<Dialog bind:open={() => true, () => isRunning || close()} title={t(action)}>
+<Dialog bind:open={() => true, (isOpen) => isOpen || close()} isBusy={isRunning} title={t(action)}>
   {#if stillOut}
     <Notice kind="warn" title={t("stillOut", { out: stillOut.StillOut, n: stillOut.Instances })}>
       {#each stillOut.Obstacles as obstacle}
@@ -87,14 +97,14 @@
     <form id="steering" class="stack" oninput={() => (refusal = undefined)} onsubmit={(event) => (event.preventDefault(), run(WRITES[action]))}>
       <div class="two">
         {#if action === "weight"}
-          <label class="field">{t("weight")}<input type="number" min="1" max="65535" required bind:value={weight} /></label>
+          <label class="field">{t("weight")}<input type="number" min="1" max="65535" required bind:value={fields.weight} /></label>
         {/if}
-        <label class="field">{catalogText("reason")}<input bind:value={reason} placeholder={catalogText("reasonHint")} /></label>
-        {#if action === "drain"}<label class="field">{t("ttl")}<input bind:value={ttl} placeholder={t("never")} /></label>{/if}
+        <label class="field">{catalogText("reason")}<input bind:value={fields.reason} placeholder={catalogText("reasonHint")} /></label>
+        {#if action === "drain"}<label class="field">{t("ttl")}<input bind:value={fields.ttl} placeholder={t("never")} /></label>{/if}
       </div>
       <fieldset class="two" disabled={action === "undrain" || Boolean(oldWeight)}>
         <legend class="faint">{t("target")}</legend>
-        {#each TARGET as name (name)}<label class="field">{t(name)}<input bind:value={target[name]} onchange={() => (target[name] = target[name].trim())} placeholder={t("any")} /></label>{/each}
+        {#each TARGET as name (name)}<label class="field">{t(name)}<input bind:value={fields.target[name]} onchange={() => (target[name] = target[name].trim())} placeholder={t("any")} /></label>{/each}
       </fieldset>
     </form>
   {/if}
@@ -109,7 +119,7 @@
       {:else if oldWeight}
         <button class="button danger" disabled={isRunning} onclick={() => run(resetWeight)}>{t("reset")}</button>
       {/if}
-      <button class="button push" disabled={isRunning} onclick={close}>{catalogText("cancel")}</button>
+      <button class="button push" onclick={() => (drop(), close())}>{catalogText("cancel")}</button>
       <button class="button main" form="steering" disabled={isRunning}>{t(action === "weight" ? "save" : action)}</button>
     {/if}
   {/snippet}
