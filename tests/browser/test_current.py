@@ -11,6 +11,7 @@ from playwright.sync_api import expect
 from browser.access.users import MASTER, client_of, create_token, open_as, press, visit
 from browser.test_applications import apply, release, report, start_instances
 from browser.test_pages import PAGES
+from registry.client import ApiError
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 from registry.values.locks import SEMAPHORE_FLAGS
@@ -235,7 +236,10 @@ def test_a_whole_file_is_listed_only_for_its_readers(guarded):
     rules = 'key_prefix "config/web/default/" { policy = "read" }'
     weak = client_of(guarded, create_token(admin, "weak", rules)["SecretID"])
     assert [each["Name"] for each in weak.get("/v1/release/files/web").json()] == ["nginx.conf"]
-    assert len(admin.get("/v1/release/files/web").json()) == 2
+    with pytest.raises(ApiError, match="403"):
+        weak.get("/v1/release/files/web", {"profile": "prod"})
+    listed = admin.get("/v1/release/files/web", {"profile": "prod"}).json()
+    assert {each["Path"] for each in listed} == {"web/nginx-prod.conf"}
 
 
 def test_a_hidden_folder_names_the_right_and_an_empty_one_can_be_deleted(open_window, guarded):

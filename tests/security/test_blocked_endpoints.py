@@ -58,6 +58,7 @@ TO_BLOCKED_PARTS = [
     "GET /v1/appconfig/pay?file=notes.txt",
     "GET /v1/kv/_appconfig/pay/default/-/keys/?recurse",
     "GET /v1/release/overrides/pay",
+    "GET /v1/release/files/pay",
     "GET /v1/release/rollout/pay",
     "PUT /v1/release/pause/pay",
     "GET /v1/release/status/pay",

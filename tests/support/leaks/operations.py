@@ -302,6 +302,7 @@ _RELEASES = [
     *_gets(_FOLDER, "release/info/<release>?app=<app>"),
     *_gets(_FOLDER, "timeline?kind=release&limit=1000", shows="<message>"),
     *_gets(_DEFAULTS, "release/status/<app>"),
+    *_gets(_DEFAULTS, "release/files/<app>"),
     *_gets(
         f"{_FOLDER} {INSTANCE} | {_ROLLBACK} {INSTANCE} | {_APPROVE} {INSTANCE}",
         "release/rollout/<app>?release=<trial>",

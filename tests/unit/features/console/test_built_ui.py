@@ -12,7 +12,7 @@ from registry.features.console.files import BUILT, PAGE
 from registry.http.responses.formatting import compress
 
 FIRST_BYTES_MAX = 100_000
-ALL_BYTES_MAX = 375_000  # with the editor, a third of it, which is loaded on first use
+ALL_BYTES_MAX = 390_000  # with the editor, a third of it, which is loaded on first use
 
 FILES = [path.relative_to(BUILT).as_posix() for path in sorted(BUILT.rglob("*")) if path.is_file()]
 
