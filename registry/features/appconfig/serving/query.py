@@ -323,7 +323,7 @@ class ListWholeFiles(ReadSources, tag="config-whole-files", frozen=True, kw_only
     """Returns the files that the reader can fetch by name, without their content."""
 
     level = 7
-    cache_policy = Query.cache_policy
+    cache_policy = CachePolicy()
 
     @override
     def _find(

@@ -56,4 +56,6 @@
 
 <style>
   .outage { margin-bottom: 1rem; }
+  /* Outdated data stays readable, but nothing in it may look healthy. */
+  .outage ~ :global(*) { filter: grayscale(1); }
 </style>
