@@ -19,6 +19,7 @@ from registry.cli.output import drop_output
 from registry.cli.processes import ended_by_signals
 from registry.client import ApiError, key_path
 from registry.errors import RemoteProtocolError
+from registry.values.text.file_text import file_text
 from registry.values.text.goflags import Flag
 
 #: The default limits of a transaction. If an agent has lower limits, it refuses the transaction,
@@ -234,7 +235,9 @@ class _Progress:
 
 
 def _parse(data: bytes) -> list[dict[str, Any]]:
-    raw = parse_json(data.decode("utf-8", "replace"), _UNREADABLE)
+    with fails_as(_UNREADABLE.removesuffix(":")):
+        text = file_text(data)
+    raw = parse_json(text, _UNREADABLE)
     if not isinstance(raw, list | None):
         raise CommandError(f"{_UNREADABLE} give a list as `kv export` writes it: [{_EXAMPLE}]")
     return [_import_entry(entry, number) for number, entry in enumerate(raw or [], 1)]
