@@ -6,7 +6,7 @@ The functions run in the sandbox, and only there import parsers.
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.files.content import DEFAULT, FileLevels
+from registry.features.appconfig.files.content import DEFAULT, Content, FileLevels
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.releases.proposals import Change
 from registry.features.appconfig.store.profiles import approved_sets
@@ -33,6 +33,8 @@ ERRORS_MAX: Final = 10
 #: Instances report their active profiles. At most this many distinct sets of profiles are compared
 #: for one application; the configuration of any further set is assumed to have changed.
 REPORTED_MAX: Final = 64
+#: Enough for one set of profiles: the old and the new revision, each with and without overrides.
+_MERGES_KEPT: Final = 4
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -100,9 +102,18 @@ class Merger:
     """Merges revisions from the objects of a case."""
 
     def __init__(self, case: Case) -> None:
+        from registry.features.appconfig.documents.merging import merge
+
         self._secrets = case.secrets
+        self._merge = lru_cache(_MERGES_KEPT)(merge)
         self.read = cache(lambda digest: zlib.decompress(case.objects[digest]))
-        self.files_alone = cache(lambda it, profiles: self.result(Revision(it.content), profiles))
+        self._of_files: dict[tuple[Content, Profiles], Result] = {}
+
+    def files_alone(self, revision: Revision, profiles: Profiles) -> Result:
+        key = revision.content, profiles
+        if (found := self._of_files.get(key)) is None:
+            found = self._of_files[key] = self.result(Revision(revision.content), profiles)
+        return found
 
     def sources(self, revision: Revision, profiles: Profiles) -> list[Source]:
         """Return what is merged for these profiles, with the values of new secrets."""
@@ -110,14 +121,14 @@ class Merger:
         return [replace(each, value=self._secrets.get(each.secret, each.value)) for each in found]
 
     def result(self, revision: Revision, profiles: Profiles) -> Result:
-        from registry.features.appconfig.documents.merging import merge
-
         is_served = bool(revision.content.files)
         files = {name: it.digest for name, it in revision.content.whole_files(profiles).items()}
         try:
-            return Result(merge(self.sources(revision, profiles)), files, "", is_served)
+            return Result(
+                self._merge(tuple(self.sources(revision, profiles))), files, "", is_served
+            )
         except InvalidInput as error:
-            return Result(merge([]), files, str(error), is_served)
+            return Result(self._merge(()), files, str(error), is_served)
 
     def problems(self, revision: Revision, result: Result) -> list[str]:
         """Return the merge error of a configuration, or else its schema errors."""
@@ -186,13 +197,16 @@ def compare(case: Case, room_bytes: int) -> Comparison:
     validated = configurations(case.new)
     listed = dict.fromkeys((*validated, *configurations(case.old), *_combinations(case)))
     for profiles in listed | dict.fromkeys([(), *case.reported]):
+        if _inputs(case.old, profiles) == _inputs(case.new, profiles):
+            found.unchanged.append(profiles)
+            continue
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
         is_changed = old.identity != new.identity
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
             _add_changes(found, case.app, profiles, old.configuration, new.configuration)
-        if is_changed and profiles in listed:
+        if is_changed and profiles in listed and case.old.content != case.new.content:
             before, after = (merger.files_alone(it, profiles) for it in (case.old, case.new))
             if after.is_empty and not before.is_empty:
                 found.emptied.append(f"profile {label_of(*profiles)}")
@@ -203,6 +217,13 @@ def compare(case: Case, room_bytes: int) -> Comparison:
     for texts in found.errors, found.override_errors, found.warnings:
         del texts[ERRORS_MAX:]
     return found
+
+
+def _inputs(revision: Revision, profiles: Profiles) -> object:
+    """Return all that the configuration of these profiles and its problems depend on."""
+    content = revision.content
+    whole = content.whole_files(profiles)
+    return revision.select(profiles), whole, content.schemas, bool(content.files)
 
 
 def _add_changes(
@@ -255,8 +276,10 @@ def _override_warnings(profiles: Profiles, old: Configuration, new: Configuratio
 
 
 def _hidden_changes(merger: Merger, case: Case) -> Iterator[tuple[str, bytes | None]]:
+    before, after = case.old.content, case.new.content
+    has_other_files = cache(lambda profiles: before.select(profiles) != after.select(profiles))
     for each in (it for it in case.new.overrides if not it.secret):
-        for profiles in _readers_of(case.new, each):
+        for profiles in filter(has_other_files, _readers_of(case.new, each)):
             old, new = (merger.file_value(it, profiles, each.name) for it in (case.old, case.new))
             if old != new:
                 yield f"{label_of(each.profile)} {each.name}", new
@@ -316,20 +339,3 @@ def differs(case: Case) -> bool:
 def profiles_to_compare(case: Case) -> Iterable[Profiles]:
     possible = {(), *configurations(case.old), *configurations(case.new), *_combinations(case)}
     return case.reported or possible
-
-
-def without_contained(case: Case) -> Revision:
-    """The new revision without the overrides that no longer change any value."""
-    merger = Merger(case)
-    kept = case.new
-    # Try the overrides for all profiles first. While one of them remains, an override for a single
-    # profile may be needed even though it equals the value in the files.
-    plain = (each for each in kept.overrides if not each.secret)
-    for override in sorted(plain, key=lambda each: bool(each.profile)):
-        fewer = replace(kept, overrides=tuple(it for it in kept.overrides if it is not override))
-        if all(
-            merger.result(kept, each).values() == merger.result(fewer, each).values()
-            for each in readers_with(kept, override, case.reported)
-        ):
-            kept = fewer
-    return kept

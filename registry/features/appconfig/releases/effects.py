@@ -129,10 +129,11 @@ def validate_reach(case: Case, assignments: list[Assignment]) -> None:
         on_top = merger.sources(others, profiles) + merger.sources(
             Revision(replace(case.new.content, layers=()), tuple(own)), profiles
         )
-        served = result.configuration.settings()
-        for name, meant in merge(on_top).settings().items():
-            if (kept := served.get(name)) is None or kept.identity != meant.identity:
-                raise InvalidInput(_hidden_text(case, profiles, name, own))
+        if on_top != merger.sources(case.new, profiles):
+            served = result.configuration.settings()
+            for name, meant in merge(on_top).settings().items():
+                if (kept := served.get(name)) is None or kept.identity != meant.identity:
+                    raise InvalidInput(_hidden_text(case, profiles, name, own))
         if stale := sorted(_stale_names(merger, case, profiles, own, result.configuration)):
             raise InvalidInput(
                 f"{first_few(stale, _NAMED_MAX)} of {case.app} ({label_of(*profiles)}) would keep "

@@ -17,7 +17,7 @@ from registry.api_objects.release_plans import (
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
-from registry.features.appconfig.releases import comparing
+from registry.features.appconfig.releases import comparing, contained
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, drift
@@ -163,7 +163,7 @@ class Judge:
         has_files = draft.edit.has_files and not proposal.rollback
         if has_files and not all(each.secret for each in new.overrides):
             case = replace(await attempt.read(self._case, draft, new), old=new)
-            draft.new = new = await in_sandbox(attempt.tenant, comparing.without_contained, case)
+            draft.new = new = await in_sandbox(attempt.tenant, contained.without_contained, case)
         if has_files and attempt.has_level_7 and new.content != draft.old.content:
             draft.new = new = replace(new, is_strict=True)
         if typo := await attempt.read(_refused_instance, draft, new):
