@@ -7,6 +7,7 @@
     rolling_back  the same for a rollback, and which releases it ends
     approvals     refuses an approval policy that would guard nothing
     drafts        the result of drafting, and what the log gets of it
+    packing       makes that fit into one entry of the log
     claims        which applications belong to a repository
     history       what an application was served before
     newest        the newest files of an application, whether or not they are served
@@ -14,6 +15,7 @@
     judging       stops an application, or plans its rollout
     uploads       in the sandbox: reads the files of a proposal
     comparing     in the sandbox: merges and validates an application, before and after
+    contained     in the sandbox: drops the overrides that new files have made needless
     effects       in the sandbox: types the values of a `set`, and judges its result
     remains       in the sandbox: what later files keep of a rolled-back change
     differences   in the sandbox: how single files have changed

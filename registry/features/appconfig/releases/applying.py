@@ -1,5 +1,6 @@
 """The command that makes a release."""
 
+import zlib
 from typing import Annotated, Final, override
 
 import msgspec
@@ -73,6 +74,10 @@ MOVED: Final = Refused(
 )
 
 
+#: The fields of `Prepared` that grow with the number of applications. The log depends on the list.
+BULK_FIELDS: Final = ("expected", "owned_claims", "claims", "rows", "rollouts", "objects")
+
+
 class Rejection(msgspec.Struct, frozen=True):
     """The releases that wait for approval, and that a rollback ends. It leaves the others."""
 
@@ -133,6 +138,14 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The feature level that a tree or a revision needs, if any. Servers do not look into the
     #: bytes of `objects`, so each later level needs a field like this.
     objects_level: Annotated[int, Since(7)] = 0
+    #: If not empty, a compressed `Prepared` that has the `BULK_FIELDS`. See `packing.py`.
+    bulk: Annotated[bytes, Since(7)] = b""
+
+    def unpacked(self) -> Prepared:
+        if not self.bulk:
+            return self
+        bulk = msgspec.msgpack.decode(zlib.decompress(self.bulk), type=Prepared)
+        return replace(self, bulk=b"", **{name: getattr(bulk, name) for name in BULK_FIELDS})
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -164,7 +177,7 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
 
     @override
     def apply(self, tx: Transaction) -> Outcome | Refused:
-        if (prepared := self.prepared) is None or _has_moved(tx, prepared):
+        if self.prepared is None or _has_moved(tx, prepared := self.prepared.unpacked()):
             return MOVED
         _end_rollouts(tx, prepared, self.message)
         if not all(retain(tx, each, prepared.objects) for each in _used_objects(prepared)):

@@ -18,8 +18,9 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
+from registry.features.appconfig.releases.packing import fitted
 from registry.features.appconfig.releases.proposals import Drift
-from registry.features.appconfig.releases.uploads import too_large, validate_packed_size
+from registry.features.appconfig.releases.uploads import too_large
 from registry.features.appconfig.rollouts.lifecycle import Continuation
 from registry.features.appconfig.rollouts.queueing import queued_rollouts
 from registry.features.appconfig.rollouts.records import Rollout
@@ -37,6 +38,7 @@ from registry.features.appconfig.store.releases import Release
 from registry.features.appconfig.store.repositories import Repository
 from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
 from registry.features.appconfig.store.secrets import SECRETS_MAX
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import need_of
 
@@ -219,14 +221,10 @@ class Draft:
         new = {it: store.objects[it] for it in sorted(store.used) if not is_stored(reader, it)}
         files = [*(self.tree or Tree()).files]
         files += (file for each in apps if each.new for file in each.new.content.files)
-        validate_packed_size(
-            sum(len(each) + len(it.packed) for each, it in new.items()),
-            {each.path: each.size_bytes for each in files if each.digest in new},
-        )
         sizes = (
             len(new[it].packed if it in new else packed_object(reader, it)) for it in store.used
         )
-        return Prepared(
+        prepared = Prepared(
             expected={each.app: each.current.modify_index for each in apps},
             expected_repository=self.repository.modify_index if self.repository else 0,
             makes_release=self.makes_release,
@@ -248,6 +246,8 @@ class Draft:
             continuations=tuple(continuations),
             is_by_hand=self.is_by_hand,
         )
+        file_sizes = {each.path: each.size_bytes for each in files if each.digest in new}
+        return fitted(prepared, state_level(reader), file_sizes)
 
 
 class _Packer(msgspec.Struct):

@@ -17,7 +17,10 @@ from registry.features.appconfig.files.tree import UNRELEASED, Released, Tree
 #: The limits of one release. Its new content must fit into one entry of the log.
 BYTES_MAX: Final = 8 << 20
 PACKED_BYTES_MAX: Final = 1000 << 10
+PACKED_LIMIT: Final = f"{PACKED_BYTES_MAX >> 10} KiB of new content when it is compressed"
 PATHS_MAX: Final = 10_000
+#: An error names no file below this size, because leaving it out would not help.
+_NAMED_BYTES_MIN: Final = 8 << 10
 _LARGEST_SHOWN: Final = 3
 _REASON_LENGTH_MAX: Final = 500
 
@@ -40,6 +43,11 @@ def too_large(limit: str, sizes: Mapping[str, int] | None = None) -> InvalidInpu
     """Return the error for an upload over `limit`. `sizes` has each file's bytes, by path."""
     if not sizes:
         return InvalidInput(f"a release has at most {limit}: release fewer files at a time")
+    if max(sizes.values()) < _NAMED_BYTES_MIN:
+        return InvalidInput(
+            f"a release has at most {limit}, and this one has {len(sizes)} small files: first "
+            "release a part of the applications with -app"
+        )
     paths = heapq.nlargest(_LARGEST_SHOWN, sizes, key=sizes.__getitem__)
     largest = ", ".join(f"{path[:255]} ({sizes[path] >> 10} KiB)" for path in paths)
     return InvalidInput(
@@ -48,16 +56,11 @@ def too_large(limit: str, sizes: Mapping[str, int] | None = None) -> InvalidInpu
     )
 
 
-def validate_packed_size(size_bytes: int, sizes: Mapping[str, int]) -> None:
-    if size_bytes > PACKED_BYTES_MAX:
-        limit = f"{PACKED_BYTES_MAX >> 10} KiB of new content when it is compressed"
-        raise too_large(limit, sizes)
-
-
 def pack(upload: Upload) -> bytes:
     """Compress an upload. Raises `InvalidInput` if it is too large."""
     packed = zlib.compress(msgspec.msgpack.encode(upload))
-    validate_packed_size(len(packed), {path: len(data) for path, data in upload.files.items()})
+    if len(packed) > PACKED_BYTES_MAX:
+        raise too_large(PACKED_LIMIT, {path: len(data) for path, data in upload.files.items()})
     return packed
 
 

@@ -1,0 +1,110 @@
+"""The work of a release grows with its change, and the manual's limits can be reached."""
+
+import hashlib
+import random
+import zlib
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from registry.features.appconfig.documents import merging
+from registry.features.appconfig.files.directory import read_directory
+from registry.features.appconfig.releases import packing
+from registry.features.appconfig.releases.comparing import Case, Merger, compare, readers_with
+from registry.features.appconfig.releases.contained import without_contained
+from registry.features.appconfig.store.revisions import Override, Revision
+from support.access.guarded import guarded_agent
+from support.inputs.release_api import APPLY, PLAN, read
+from support.upgrades.open_upgrade import founded_at
+
+
+@pytest.fixture
+def merges(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    monkeypatch.setattr(merging, "merge", counted := Mock(wraps=merging.merge))
+    return counted
+
+
+def case_of(files: dict[str, str], *overrides: Override) -> Case:
+    """The files of `web`, before and after they get the overrides."""
+    found = read_directory({path: text.encode() for path, text in files.items()}, sorted(files), {})
+    content = found.tree.content_of("web")
+    objects = {digest: zlib.compress(data) for digest, data in found.documents.items()}
+    return Case("web", Revision(content), Revision(content, overrides), objects)
+
+
+@pytest.mark.parametrize("profile", ["", "prod"])
+@pytest.mark.parametrize("form", ["k{}={}", 'm{}={{"a": {}}}', "list[{}]={}"])
+def test_the_number_of_overrides_does_not_change_the_number_of_merges(
+    merges: Mock, form: str, profile: str
+) -> None:
+    lines = [f"k{n}: 0\nm{n}: {{a: 0}}" for n in range(200)] + [f"list: {[0] * 200}"]
+    pairs = (form.format(n, n % 2).split("=") for n in range(200))
+    overrides = [Override(name=name, value=value, profile=profile) for name, value in pairs]
+    case = case_of({"web/default.yaml": "\n".join(lines), "web/prod.yaml": "p: 1"}, *overrides)
+    assert without_contained(case).overrides == tuple(overrides[1::2])
+    assert merges.call_count <= 8
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_the_values_stay_and_each_remaining_override_is_needed(seed: int) -> None:
+    rng = random.Random(seed)
+    choices = {"db": ['{"pool": 1}', '{"pool": 2}'], "hosts": ["[1, 2]", "[2, 2]"]}
+    choices |= {name: ["1", "2"] for name in ("db.pool", "db.size", "hosts[0]", "port", "new")}
+    targets = rng.sample([(it, name) for it in ("", "prod", "eu") for name in choices], 6)
+    case = case_of(
+        {
+            "web/default.yaml": "{db: {pool: 1, size: 1}, hosts: [1, 2], port: 1}",
+            "web/prod.yaml": "{db: {pool: 2}}",
+            "web/eu.yaml": "{port: 2}",
+        },
+        *(Override(profile=it, name=name, value=rng.choice(choices[name])) for it, name in targets),
+    )
+    merger = Merger(case)
+    kept = without_contained(case)
+
+    def is_same(revision: Revision, override: Override) -> bool:
+        return all(
+            merger.result(revision, each).values() == merger.result(case.new, each).values()
+            for each in readers_with(case.new, override, [])
+        )
+
+    assert is_same(kept, Override(name="for all profiles"))
+    for each in (it for it in kept.overrides if it.name in ("port", "new") and it.profile):
+        fewer = tuple(it for it in kept.overrides if it != each)
+        assert not is_same(replace(kept, overrides=fewer), each)
+
+
+def test_a_set_in_one_profile_merges_no_other(merges: Mock) -> None:
+    files = {"web/default.yaml": "a: 0"} | {f"web/p{n}.yaml": f"a: {n}" for n in range(200)}
+    found = compare(case_of(files, Override(name="a", value="-1", profile="p7")), 1 << 20)
+    assert (found.changed, len(found.unchanged), merges.call_count) == ([("p7",)], 200, 2)
+
+
+def applications(count: int) -> dict[str, str]:
+    files = {}
+    for n in range(count):
+        lines = (f"key{key}: value-{n}-{key}\n" for key in range(17))
+        files[f"app-{n}/default.yaml"] = "".join(lines)
+        files[f"app-{n}/prod.yaml"] = f"db: {{host: db-{n}.example.com}}"
+    return files
+
+
+@pytest.mark.slow
+async def test_a_thousand_applications_are_one_release(vault) -> None:
+    assert (await vault.ok(APPLY, body={"Files": applications(1000)}))["Number"] == 1
+    assert (await read(vault, "app-999", "prod"))["db"] == {"host": "db-999.example.com"}
+
+
+@pytest.mark.parametrize(("level", "status"), [(6, 400), (7, 200)])
+async def test_a_plan_refuses_what_would_not_fit(
+    monkeypatch: pytest.MonkeyPatch, level: int, status: int
+) -> None:
+    monkeypatch.setattr(packing, "_PREPARED_BYTES_MAX", 20_000)
+    noise = {f"app-{n}/noise.txt": hashlib.shake_128(b"%d" % n).hexdigest(2000) for n in range(20)}
+    with founded_at(level):
+        async with guarded_agent() as agent:
+            for line in PLAN, APPLY:
+                refused = await agent.send(line, body={"Files": applications(20) | noise})
+                assert (refused.status_code, "60 small files" in refused.text) == (400, True)
+                assert await agent.status(line, body={"Files": applications(20)}) == status
