@@ -356,3 +356,17 @@ def test_a_profile_may_keep_its_own_value_after_a_refusal_in_the_consoles_words(
         6,
     )
     problems[:] = [each for each in problems if "status of 400" not in each]
+
+
+@pytest.mark.parametrize(("app", "text"), [("windows", "a\r\nb\r\n"), ("mixed", "a\r\nb\nc\r")])
+def test_an_edited_value_keeps_its_line_ends(page, admin, app, text):
+    files = {f"{app}/default.json": json.dumps({"banner": text})}
+    apply(admin, Repository=app, Files=files, Message="First release")
+    main = open_as(page, f"applications/{app}")
+    main.get_by_role("button", name="banner").click()
+    field = main.get_by_label("Value", exact=True)
+    field.fill(field.input_value().replace("b", "edited"))
+    press(main, "Review the change")
+    press(page.get_by_role("dialog"), "Release")
+    expect(main.get_by_role("link", name="Drift: 1 override")).to_be_visible()
+    assert admin.get(f"/v1/appconfig/{app}").json() == {"banner": text.replace("b", "edited")}

@@ -122,6 +122,18 @@ def test_an_import_goes_into_a_folder_with_its_numbers_as_written(page, client):
     assert stored(client, "stage/") == {name: (value, 0) for name, value in wanted.items()}
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16-le", "utf-16-be"])
+def test_an_import_is_refused_until_its_encoding_is_known(page, client, encoding):
+    text = json.dumps({encoding: {"name": "café"}}, ensure_ascii=False)
+    dialog = begin(page, "", "Import")
+    upload(dialog, text.encode("latin-1"))
+    expect(dialog).to_contain_text("Save it as UTF-8")
+    upload(dialog, ("\ufeff" * ("16" in encoding) + text).encode(encoding))
+    press(dialog, "Import")
+    expect(dialog).to_contain_text("Done")
+    assert client.kv_get(f"{encoding}/name") == "café".encode()
+
+
 @pytest.mark.parametrize("end", ["\n", "\r\n"], ids=["LF", "CRLF"])
 def test_reformat_changes_only_white_space(page, client, end):
     members = ['"tenant":1234567890123456789', '"v":1.10', '"10":"x"', '"2":"y"']

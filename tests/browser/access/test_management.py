@@ -143,3 +143,19 @@ def test_a_token_is_cloned_from_consuls_address(page, admin):
     new = admin.get(f"/v1/acl/token/{page.url.rpartition('/')[2]}").json()
     assert new["Policies"] == old["Policies"]
     assert new["SecretID"] != old["SecretID"]
+
+
+def test_a_change_of_a_policy_is_shown_before_the_policy_is_deleted(page, admin):
+    policy = {"Name": "contested", "Rules": 'operator = "read"'}
+    policy_id = admin.put("/v1/acl/policy", json_body=policy).json()["ID"]
+    main = open_as(page, f"access/policies/{policy_id}")
+    dialog = page.get_by_role("dialog")
+    expect(main.get_by_role("textbox", name="Rules")).to_contain_text("operator")
+    press(main, "Delete")
+    admin.put(f"/v1/acl/policy/{policy_id}", json_body=policy | {"Rules": 'keyring = "read"'})
+    press(dialog, "Delete")
+    expect(dialog).to_contain_text("keyring")
+    assert policy_id in str(admin.get("/v1/acl/policies").json())
+    press(dialog, "Delete")
+    expect(main.get_by_role("list", name="Policies")).to_be_visible()
+    assert policy_id not in str(admin.get("/v1/acl/policies").json())

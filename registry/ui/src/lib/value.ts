@@ -28,6 +28,17 @@ export function textOf(bytes: Uint8Array): string | null {
   }
 }
 
+/** Decodes a user's file as its byte order mark says, or else as UTF-8. Returns null if it is no such text. */
+export async function textOfFile(file: Blob): Promise<string | null> {
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.subarray(0, 2).join()] ?? "utf-8";
+  try {
+    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
+  } catch {
+    return null;
+  }
+}
+
 const ENDINGS: Record<string, Format> = { json: "json", yaml: "yaml", yml: "yaml", toml: "toml" };
 
 /** Guesses the format from the key's extension, else from the content. */

@@ -3,11 +3,14 @@
   import { followRecoveries } from "../../lib/connection.svelte";
   import { hasDraft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
+  import { Seen } from "../../lib/seen.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Icon from "../../parts/Icon.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Code from "../../parts/code/Code.svelte";
+  import Difference from "../../parts/code/Difference.svelte";
   import Facts from "./Facts.svelte";
+  import { outlineOf } from "./fields";
   import Form from "./Form.svelte";
   import { clone, isBuiltIn, isOwn, read, remove, titleOf, type AclObject, type Kind } from "./objects";
   import Rights from "./Rights.svelte";
@@ -18,7 +21,8 @@
 
   let item = $state.raw<AclObject>();
   let problem = $state("");
-  let isDeleting = $state(false);
+  /** The version that the user is about to delete. */
+  let seen = $state.raw<Seen<AclObject>>();
   let isCloning = $state(false);
   const isEditing = $derived(router.place.query.has("edit"));
   $effect(() => void (hasDraft(draftName) && !isEditing && router.filter("edit", "1")));
@@ -37,7 +41,12 @@
 
   async function run(): Promise<void> {
     const list = router.to("access", kind);
-    await remove(kind, id);
+    await seen!.write(async ({ ModifyIndex }) => {
+      // These endpoints have no check-and-set, so look for another user's change just before deleting.
+      if ((await read(kind, id)).ModifyIndex !== ModifyIndex) return false;
+      await remove(kind, id);
+      return true;
+    });
     router.go(list);
   }
 </script>
@@ -47,7 +56,7 @@
   {#if isBuiltIn(listed)}<span class="pill">{t("builtIn")}</span>{/if}
   {#if !isEditing}
     <span class="row push">
-      {#if !isBuiltIn(listed) && !isOwn(listed)}<button class="button danger" {@attach guard(writeDenial("acl"))} onclick={() => (isDeleting = true)}>{t("delete")}</button>{/if}
+      {#if !isBuiltIn(listed) && !isOwn(listed)}<button class="button danger" {@attach guard(writeDenial("acl"))} onclick={() => (seen = new Seen(item ?? listed, () => read(kind, id)))}>{t("delete")}</button>{/if}
       {#if kind === "tokens" && !isBuiltIn(listed)}<button class="button" {@attach guard(writeDenial("acl"))} onclick={() => (isCloning = true)}>{t("clone")}</button>{/if}
       <button class="button main" {@attach guard(writeDenial("acl"))} onclick={() => router.filter("edit", "1")}><Icon name="edit" size={16} />{t("edit")}</button>
     </span>
@@ -73,6 +82,7 @@
 <Confirm bind:open={isCloning} danger={false} title="{t('clone')}: {titleOf(listed)}" action={t("clone")} done={t("cloned")} run={async () => router.go(router.to("access", `tokens/${await clone(id)}`))}>
   <p>{t("cloneAbout")}</p>
 </Confirm>
-<Confirm bind:open={isDeleting} title={t("deleteTitle", { name: titleOf(listed) })} action={t("delete")} done={t("deleted")} {run}>
+<Confirm bind:open={() => !!seen, (isOpen) => isOpen || (seen = undefined)} title={t("deleteTitle", { name: titleOf(listed) })} action={t("delete")} done={t("deleted")} {run}>
   <p>{t(`${kind}Delete`)}</p>
+  {#if seen?.earlier}{#key seen.value}<Difference before={outlineOf(seen.earlier)} after={outlineOf(seen.value)} format="plain" label={t("theirChange")} />{/key}{/if}
 </Confirm>

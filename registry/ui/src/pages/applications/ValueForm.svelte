@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { guard } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
+  import { withLineEndsOf } from "../../lib/value";
   import { changeDenial, overriddenFor, textOf, valueDraft, type Proposal, type Setting } from "./releases";
   import { t } from "./words";
 
@@ -9,11 +10,13 @@
   const { app, profiles, setting, propose }: { app: string; profiles: string[]; setting?: Setting & { name: string }; propose: (proposal: Proposal) => void } = $props();
 
   const old = untrack(() => setting);
-  const isText = typeof old?.Value === "string";
+  const original = typeof old?.Value === "string" ? old.Value : "";
+  // A text field turns every line end into LF. A text whose line ends cannot be restored is edited as JSON.
+  const isText = typeof old?.Value === "string" && withLineEndsOf(original, original.replace(/\r\n?/g, "\n")) === original;
 
   const draft = new Draft(untrack(() => valueDraft(app, profiles, old?.name)), {
     name: old?.name ?? "",
-    value: !old || old.Masked ? "" : isText ? String(old.Value) : textOf(old.Value, 2),
+    value: !old || old.Masked ? "" : isText ? original : textOf(old.Value, 2),
     type: !old || old.Masked || isText ? ("text" as const) : ("json" as const),
     isSecret: Boolean(old?.Masked),
     profile: (old && overriddenFor(old)) ?? untrack(() => profiles.at(-1)) ?? "",
@@ -23,7 +26,7 @@
 
   function onsubmit(event: SubmitEvent): void {
     event.preventDefault();
-    const set = { Application: app, Profile: profile, Name: name.trim(), Value: value, Type: isSecret ? "" : type, Secret: isSecret } as const;
+    const set = { Application: app, Profile: profile, Name: name.trim(), Value: withLineEndsOf(original, value), Type: isSecret ? "" : type, Secret: isSecret } as const;
     propose({ app, title: t("setName", { name: set.Name }), body: { Set: [set] }, done: draft.drop });
   }
 

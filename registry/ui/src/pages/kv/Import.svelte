@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { parsed } from "../../lib/json";
+  import { parsed, type Json } from "../../lib/json";
+  import { textOfFile } from "../../lib/value";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
@@ -27,6 +28,7 @@
       go: "Import",
       failed: "This cannot be imported",
       twice: "It has two different values for {key}.",
+      notText: "It is not UTF-8 text. Save it as UTF-8.",
       none: "It has no keys. Choose an exported file or a JSON object.",
     },
     {
@@ -43,6 +45,7 @@
       go: "导入",
       failed: "无法导入",
       twice: "其中 {key} 有两个不同的值。",
+      notText: "该文件不是 UTF-8 文本。请以 UTF-8 保存。",
       none: "其中没有键。请选择导出的文件或 JSON 对象。",
     },
   );
@@ -62,7 +65,11 @@
     await plan();
   }
 
-  const content = async () => parsed((await files[0]?.text()) ?? "null");
+  async function content(): Promise<Json> {
+    const text = files[0] ? await textOfFile(files[0]) : "null";
+    if (text === null) throw new Error(t("notText"));
+    return parsed(text);
+  }
 
   async function plan(): Promise<void> {
     changes = undefined;
