@@ -15,11 +15,17 @@ from registry.values.text.file_text import ENCRYPTED_BY_GIT_CRYPT
 _CONFLICT: Final = "this is the mark of a merge conflict; resolve the conflict"
 _MIXED: Final = "as after PowerShell's > or >>; save the whole file as UTF-8"
 _VAULT: Final = "the file is encrypted; run `ansible-vault decrypt` first"
+#: How the text of PGP, age and OpenSSL begins. The last is what transcrypt writes.
+_ARMOR: Final = r"\A(?:-----BEGIN (?:PGP MESSAGE|AGE ENCRYPTED FILE)-----|U2FsdGVkX1)"
+_LFS: Final = "version https://git-lfs.github.com/spec/"
 
 #: What other tools leave in a file. Each pattern begins with a literal, which is quick to find.
 _TRACES: Final = (
     (r"\A\0GITCRYPT", ENCRYPTED_BY_GIT_CRYPT),
     (r"\A\$ANSIBLE_VAULT;", _VAULT),
+    (_ARMOR, "the file is encrypted; decrypt it first"),
+    (rf"\A{re.escape(_LFS)}", "the file is only a pointer of Git LFS; run `git lfs pull` first"),
+    (r"\A\{\\rtf1", "the file is rich text (RTF); save it as plain text"),
     *((rf"(?m){it * 7}(?<![^\r\n]{it * 7})(?= |\r|$)", _CONFLICT) for it in ("<", r"\|", ">")),
     (r"\0", f"this line has zero bytes, which mean UTF-16, {_MIXED}"),
     # A line end of UTF-8 inside a file of UTF-16.
@@ -45,7 +51,7 @@ def line_at(text: str, position: int) -> int:
 
 
 def validate_intact(text: str) -> None:
-    """Raise `InvalidText` if the text is encrypted, has a merge conflict or mixes encodings."""
+    """Raise `InvalidText` if the text stands in for the content, or a tool has damaged it."""
     for pattern, reason in _TRACES:
         if found := re.search(pattern, text):
             raise InvalidText(reason, line_at(text, found.start()))
@@ -53,7 +59,7 @@ def validate_intact(text: str) -> None:
 
 def validate_intact_bytes(data: bytes) -> None:
     """Like `validate_intact`, for a file of any type. Only a whole merge conflict counts."""
-    if data.startswith((b"\0GITCRYPT", b"$ANSIBLE_VAULT;")):
+    if data.startswith((b"\0GITCRYPT", b"$ANSIBLE_VAULT;", _LFS.encode())):
         validate_intact(data[:100].decode("ascii", "replace"))
     start = re.search(rb"(?m)^<{7} ", data)
     if start and re.search(rb"(?m)^={7}\r?$", data) and b"\n>>>>>>> " in data:

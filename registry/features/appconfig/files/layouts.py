@@ -88,7 +88,9 @@ def survey(paths: Iterable[str], manifest: Manifest, released: Released = UNRELE
 
 def _misnamed(paths: list[str], manifest: Manifest, released: Released) -> dict[str, str]:
     """Return the right name of each file whose slip keeps it from being values or a schema."""
-    meant = {path: right for path in paths if (right := meant_path(path, manifest)) != path}
+    has_folders = manifest.layout == "folders" or any(map(folders.is_typical, paths))
+    names = ((path, meant_path(path, manifest, has_folders=has_folders)) for path in paths)
+    meant = {path: right for path, right in names if right != path}
     for place in patterns.places(list(meant), manifest):  # a rule says what the file is
         meant.pop(place.path, None)
     if not meant:

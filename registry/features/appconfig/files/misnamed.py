@@ -19,16 +19,23 @@ _LIKE_MANIFEST: Final = re.compile(r"[._]?registry(\.(ya?ml|json))+(\.txt)?", re
 _TOP_KEY: Final = re.compile(r"""(?m)^[{"']*+([\w.-]++)["']?:""")
 
 
-def meant_path(path: str, manifest: Manifest) -> str:
-    """Return the path without the slips in its name, such as the `.txt` that Notepad adds."""
-    folder, name = posixpath.split(path)
-    if name.lower().endswith(".txt") and format_of(name[:-4]):
-        name = name[:-4]
+def meant_path(path: str, manifest: Manifest, *, has_folders: bool) -> str:
+    """Return the path without the slips in its name, such as the `.txt` that Notepad adds.
+
+    `has_folders` means that the directory looks like the folder layout. Elsewhere, `defaults.yml`
+    is an ordinary name.
+    """
+    folder, name = posixpath.split(path.rstrip())
+    inner, last = posixpath.splitext(name)
+    if (format := format_of(inner)) and (last.lower() == ".txt" or format == format_of(last)):
+        name = inner
     stem, suffix = posixpath.splitext(name)
     is_in_folder = bool(folder) and "/" not in folder
     if stem not in (*manifest.profiles, *manifest.applications):
         if is_in_folder and stem.lower() in (DEFAULT, "schema"):
             stem = stem.lower()
+        elif is_in_folder and has_folders and (near := _near_name(stem)):
+            stem = near
         elif stem.lower().partition("-")[0] == COMMON:
             stem = COMMON + stem[len(COMMON) :]
     if stem in (DEFAULT, "schema", COMMON) and not format_of(name):
@@ -36,6 +43,10 @@ def meant_path(path: str, manifest: Manifest) -> str:
     if not format_of(stem + suffix):
         return path
     return posixpath.join(SHARED if folder.lower() == SHARED else folder, stem + suffix.lower())
+
+
+def _near_name(stem: str) -> str:
+    return next((each for each in (DEFAULT, "schema") if is_parameter_typo(stem, each)), "")
 
 
 def like_manifest(paths: Iterable[str]) -> list[str]:

@@ -18,6 +18,8 @@ from support.inputs.documents import file, written
 CONFLICT = "a=1\n<<<<<<< HEAD\nb=1\n=======\nb=2\n>>>>>>> other\n"
 GIT_CRYPT = b"\0GITCRYPT\0\xf3\x91"
 VAULT = "$ANSIBLE_VAULT;1.1;AES256\n6638\n"
+LFS = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 12\n"
+PGP = "-----BEGIN PGP MESSAGE-----\n\nhQEMA\n-----END PGP MESSAGE-----\n"
 ALIASES = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 9}]\n" for n in range(9))
 
 
@@ -66,6 +68,12 @@ def test_the_encoding_of_the_manifest_is_not_for_formats_that_demand_unicode():
         ("tls.key", GIT_CRYPT, "git-crypt unlock"),
         ("prod.properties", VAULT, "ansible-vault decrypt"),
         ("prod.env", VAULT, "ansible-vault decrypt"),
+        ("prod.properties", PGP, "encrypted"),
+        ("prod.properties", "-----BEGIN AGE ENCRYPTED FILE-----\nYWdl\n", "encrypted"),
+        ("prod.properties", "U2FsdGVkX1+vupppZksvRf5pq5g5XjFR\n", "encrypted"),
+        ("prod.properties", LFS, "git lfs pull"),
+        ("geo.mmdb", LFS, "git lfs pull"),
+        ("prod.properties", r"{\rtf1\ansi a=1}", "plain text"),
         ("prod.properties", b"a=1\n" + "b=2\r\n".encode("utf-16-le"), "PowerShell.*line 2"),
         ("prod.properties", "a=1\r\n".encode("utf-16") + b"bb=2\r\n", "PowerShell.*line 2"),
         ("prod.properties", "a=1\r\n".encode("utf-16") + b"b=2\n", "PowerShell.*line 2"),
@@ -96,6 +104,11 @@ def test_the_encoding_of_the_manifest_is_not_for_formats_that_demand_unicode():
         ("default.yaml.txt", "a: 1", "close to web/default.yaml"),
         ("prod.env.TXT", "a=1", "close to web/prod.env"),
         ("default.ymal", "a: 1", "close to web/default.yaml"),
+        ("default.yaml.yml", "a: 1", "close to web/default.yaml"),
+        ("schema.json.json", "{}", "close to web/schema.json"),
+        ("prod.yaml ", "a: 1", "close to web/prod.yaml"),
+        ("defaults.yaml", "a: 1", "close to web/default.yaml"),
+        ("shema.json", "{}", "close to web/schema.json"),
     ],
 )
 def test_an_unclear_file_stops_its_application_only(name, content, cause):
@@ -123,6 +136,16 @@ def test_a_file_that_only_looks_alike_is_read(name, content, expected):
     others = dict.fromkeys(("web/notes.txt", "web/default.conf", "web/php.ini.txt"), "x")
     found = release({f"web/{name}": content, **others})
     assert (found.tree.stopped_names, values(found, "web")) == ((), expected)
+
+
+def test_a_whole_file_may_be_encrypted_for_its_program_or_be_rich_text():
+    files = {"web/default.yaml": "", "web/keys.asc": PGP, "web/terms.rtf": r"{\rtf1 a}"}
+    assert release(files).tree.stopped_names == ()
+
+
+def test_the_layout_of_spring_may_import_a_file_of_defaults():
+    files = {"web.yml": "spring.config.import: lib/defaults.yml", "lib/defaults.yml": "a: 1"}
+    assert values(release(files), "web")["a"] == 1
 
 
 def test_an_ini_file_counts_in_any_case_of_its_extension():
