@@ -323,7 +323,7 @@ class ListWholeFiles(ReadSources, tag="config-whole-files", frozen=True, kw_only
     """Returns the files that the reader can fetch by name, without their content."""
 
     level = 7
-    cache_policy = CachePolicy()
+    cache_policy = CachePolicy(is_untracked=lambda query: True)
 
     @override
     def _find(
