@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from benchmarks import aged, engines, etcd, picture, programs, scale, sizing, tables
+from benchmarks import aged, engines, etcd, picture, programs, scale, sizing, tables, wide
 from benchmarks.agents import Bench, Fleet
 from benchmarks.generator import generate
 from benchmarks.goals import REQUIRED
@@ -25,12 +25,13 @@ from benchmarks.programs import Etcd, MissingProgram, Program
 from benchmarks.results import Results, RowResult, Setting, merge
 from benchmarks.rows import FLOOR, NAMES, SCENES, Scene
 from benchmarks.runs import run_scene
+from benchmarks.wide import report as wide_report
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
 _OTHER_SCENES = [FLOOR, etcd.SCENE, *engines.SCENES.values(), *map(aged.scene, aged.ENGINES)]
 _ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
-_ALL += sizing.ENGINES
+_ALL += [*sizing.ENGINES, wide.NAME]
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -67,6 +68,10 @@ def _parser() -> argparse.ArgumentParser:
     add("--instances", type=_at_least(scale.INSTANCES_MIN), default=100_000, help="(100000)")
     add("--members", type=_at_least(50), default=5000, help="of the rows pool_*, sizing_* (5000)")
     add("--aged-keys", type=_aged_keys, default=aged.KEYS, help="of the rows aged_* (200000)")
+    add("--jobs", type=_jobs, default="*", help="of the row wide, such as keys.*,*.apply")
+    add("--seed", type=int, default=1, help="of the inputs of the row wide (1)")
+    add("--size", type=float, default=1.0, help="a factor for the sizes of the row wide (1)")
+    add("--before", metavar="COMMAND", help="an earlier registry, which the row wide measures too")
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
     add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
@@ -84,6 +89,12 @@ def _rows(patterns: str) -> list[str]:
             raise argparse.ArgumentTypeError(f"no row matches {pattern}; --list prints them")
         names += found
     return names
+
+
+def _jobs(patterns: str) -> str:
+    if not any(wide.worlds_with(patterns)):
+        raise argparse.ArgumentTypeError(f"no job matches {patterns}")
+    return patterns
 
 
 def _plugins(names: str) -> list[str]:
@@ -172,6 +183,13 @@ def _measure(options: argparse.Namespace) -> Results:
             with closing(Fleet(ours, bench)) as fleet:
                 results.scale = scale.run_scale(fleet, options.agents, options.instances, profiles)
             print("", tables.scale_text(results.scale), sep="\n")
+        if wide.NAME in rounds:
+            sides = {"ours": ours, "peer": peer}
+            if options.before:
+                sides["before"] = Program(shlex.split(options.before), ours.environment)
+            how = {"seed": options.seed, "scale": options.size, "profiles": profiles}
+            results.wide = wide_report.run(wide.worlds_with(options.jobs), sides, bench, **how)
+            print("", wide_report.markdown(results.wide), sep="\n")
     print(f"The run took {time.monotonic() - start:.0f} s.")
     return results
 

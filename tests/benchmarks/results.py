@@ -98,6 +98,37 @@ class ScaleResult(Struct, frozen=True):
     error: str = ""
 
 
+class Cost(Struct):
+    """The mean CPU time of a job in the agents and their caller, and an agent's peak memory."""
+
+    cpu_ms: float = 0
+    peak_mib: float = 0
+    error: str = ""
+
+
+class WideRow(Struct):
+    """A wide job. `costs` has those of each program, at the usual size and at ten times that."""
+
+    name: str
+    interface: str
+    size: str
+    costs: dict[str, list[Cost]] = {}
+
+    def ratios(self, other: str) -> list[float]:
+        """The other program's CPU time divided by ours, at each size at which both have one."""
+        pairs = zip(self.costs["ours"], self.costs.get(other, ()), strict=False)
+        return [it.cpu_ms / own.cpu_ms for own, it in pairs if own.cpu_ms and it.cpu_ms]
+
+    @property
+    def growth(self) -> float:
+        usual, large = self.costs["ours"]
+        return large.cpu_ms / usual.cpu_ms if usual.cpu_ms else 0
+
+    @property
+    def errors(self) -> dict[str, str]:
+        return {name: it.error for name, both in self.costs.items() for it in both if it.error}
+
+
 class Setting(Struct, frozen=True):
     """What was compared, and where. Only results with equal settings belong in one report."""
 
@@ -125,6 +156,7 @@ class Results(Struct):
     floor: dict[str, RowResult] = {}
     #: For each row `sizing_*`, the figures by the number of agents.
     sizing: dict[str, dict[int, Figures]] = {}
+    wide: list[WideRow] = []
     #: Why rows could not run on this machine, by their names.
     skipped: dict[str, str] = {}
 
@@ -135,6 +167,8 @@ class Results(Struct):
     @property
     def has_failed(self) -> bool:
         if any(step.error for steps in self.sizing.values() for step in steps.values()):
+            return True
+        if any("ours" in row.errors for row in self.wide):
             return True
         rows = self.all_rows.values()
         return any(row.errors for row in rows) or bool(self.scale and self.scale.error)
@@ -147,7 +181,7 @@ def ratios_of(rows: dict[str, RowResult]) -> dict[str, float]:
 def merge(parts: Sequence[Results]) -> Results:
     """Combine partial runs. If several have a row, it gets the rounds of all of them.
 
-    Of `scale` and `sizing_*`, which have no rounds, the last run counts.
+    Of `scale`, `wide` and `sizing_*`, which have no rounds, the last run counts.
     Raises ValueError if their settings differ.
     """
     dates = sorted({date for part in parts for date in part.dates})
@@ -167,6 +201,7 @@ def merge(parts: Sequence[Results]) -> Results:
         _add_rounds(merged.floor, part.floor)
         merged.sizing |= part.sizing
         merged.skipped |= part.skipped
+        merged.wide = part.wide or merged.wide
         merged.scale = part.scale or merged.scale
     for name in (*merged.all_rows, *merged.sizing):
         merged.skipped.pop(name, None)

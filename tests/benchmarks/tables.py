@@ -9,6 +9,7 @@ from benchmarks import aged, engines, etcd, sizing
 from benchmarks.goals import AGED_COST_MAX, GOALS, MEAN_RATIO, REQUIRED, SPREAD_AIM_MS
 from benchmarks.results import Figures, Results, RowResult, ScaleResult, ratios_of
 from benchmarks.rows import FLOOR, NAMES, SCENES
+from benchmarks.wide import report as wide_report
 
 PICTURE = "benchmarks.svg"
 
@@ -224,6 +225,9 @@ def markdown(results: Results) -> str:
         parts += ["### A growing fleet", sizing_table(results.sizing)]
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
+    if results.wide:
+        note = "Pairs are *usual size / ten times that*. The worst ratio comes first."
+        parts += ["### The wide benchmark", note, wide_report.markdown(results.wide)]
     return "\n\n".join(parts) + "\n"
 
 

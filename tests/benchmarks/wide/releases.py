@@ -1,0 +1,85 @@
+"""The config server, which Consul lacks. Each world makes another part of a repository large."""
+
+from collections.abc import Callable
+
+from benchmarks.wide.site import Job, Site, World
+
+
+def _values(site: Site, count: int) -> str:
+    sections = (
+        f"s{at // 10}:\n" * (not at % 10) + f"  v{at}: x{site.text(12)}\n" for at in range(count)
+    )
+    return "".join(sections)
+
+
+def _write(site: Site, path: str, text: str) -> None:
+    (file := site.directory / "repository" / path).parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text)
+
+
+def _apply(site: Site) -> None:
+    site.command("release", "apply", "repository", "-m", "Change")
+
+
+def _edit(site: Site) -> None:
+    _write(site, "web/p0.yaml", f"turn: {next(site.turns)}\n")
+
+
+def _set(site: Site) -> None:
+    change = {"Application": "web", "Profile": "p0", "Name": "s0.v0", "Value": f"x{site.text(8)}"}
+    site.put("/v1/release/apply", {"Set": [change], "Message": "Set"})
+
+
+def _repository(values: int = 100) -> Callable[[Site], None]:
+    def fill(site: Site) -> None:
+        _write(site, "web/default.yaml", _values(site, values or site.size))
+        _edit(site)
+        _apply(site)
+
+    return fill
+
+
+def _fill_overrides(site: Site) -> None:
+    _repository(1000)(site)
+    names = (f"s{at // 10}.v{at}" for at in range(1, site.size + 1))
+    changes = [{"Application": "web", "Name": name, "Value": "other"} for name in names]
+    site.put("/v1/release/apply", {"Set": changes, "Message": "Set"})
+
+
+def _fill_profiles(site: Site) -> None:
+    for at in range(1, site.size):
+        _write(site, f"web/p{at}.yaml", f"own: x{site.text(12)}\n")
+    _repository()(site)
+
+
+def _fill_applications(site: Site) -> None:
+    for at in range(1, site.size):
+        for name in "default", "prod":
+            _write(site, f"app{at}/{name}.yaml", _values(site, 5))
+    _repository()(site)
+
+
+def _fetch(form: str) -> Job:
+    path = f"/v1/appconfig/web?profile=p0&format={form}"
+    return Job(f"first_{form}", "HTTP", lambda it: it.side.front.get_bytes(path), _set, False)
+
+
+_CONFIG = """
+from registry_agent_client import SyncRegistry
+with SyncRegistry() as registry:
+    assert registry.config("web", profile="p0").value["s0"]
+"""
+
+_CHANGES = [Job("apply", "command", _apply, _edit, False), Job("set", "HTTP", _set, has_peer=False)]
+_FETCHES = [
+    *map(_fetch, ("json", "yaml", "env")),
+    Job("config", "Python", lambda it: it.python(_CONFIG), _set, False),
+]
+_LIST = Job("list", "HTTP", lambda it: it.get("/v1/release/applications", it.size), _set, False)
+
+WORLDS = [
+    World("values", "values", 1000, _repository(0), _CHANGES + _FETCHES),
+    World("overrides", "overrides", 20, _fill_overrides, _CHANGES),
+    World("profiles", "profiles", 20, _fill_profiles, _CHANGES),
+    World("applications", "applications", 100, _fill_applications, [*_CHANGES, _LIST]),
+]
