@@ -225,7 +225,7 @@ async def filter_of(request: ApiRequest, kind: type) -> CompiledFilter | None:
 
 def matches(row_filter: CompiledFilter | None, shown: object) -> bool:
     """Whether an API object matches the filter, if there is one. For threads; see `matching`."""
-    return row_filter is None or row_filter(msgspec.to_builtins(shown))
+    return row_filter is None or row_filter(shown)
 
 
 async def matching[T](

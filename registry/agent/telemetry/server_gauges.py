@@ -3,40 +3,22 @@
 import asyncio
 import math
 import time
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
 
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import WAIT_S, SlowCollector
+from registry.agent.telemetry.state_counts import INSTANCES_GAUGE, StateCounts, StateGauge
 from registry.calls.cluster import ClusterHealth, HealthCall
 from registry.errors import RegistryError
 from registry.server.consensus import log_status
 from registry.server.long_reads import read_on_snapshot
 from registry.server.peers.members import server_of
-from registry.state.catalog.health import AllHealth, health_of
-from registry.state.catalog.queries import CountUsage
-from registry.state.catalog.records import INSTANCES
-from registry.state.kv import ENTRIES as KV_ENTRIES
-from registry.state.tables import rows_under
 from registry.storage.store import Reader
-from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
-from registry.values.health.capacity import URGENCY, CheckPast, check_state, instance_state
 from registry.values.members import MemberStatus
 
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.server import Server
-
-#: Most services that get their own `catalog.instances` gauges. The least healthy come first.
-SERVICES_MAX = 500
-
-_INSTANCES = "catalog.instances"
-
-
-class StateGauge(NamedTuple):
-    name: str
-    value: float
-    labels: Mapping[str, str] = {}
 
 
 #: Measures a snapshot of the state, in the background.
@@ -49,14 +31,12 @@ class ServerGauges:
     def __init__(self, server: Server, metrics: Metrics, measures: Sequence[MeasureState]) -> None:
         self._server = server
         self._metrics = metrics
-        self._measures = (_count_state, self._instances, *measures)
+        self._measures = measures
+        self._state = StateCounts()
         self._datacenter = server.settings.facts.datacenter
         #: On a follower: the leader's id, and the cluster health that this leader last reported.
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
-        #: Cached instance gauges, with the restore index and catalog index at which they were
-        #: computed.
-        self._of_catalog: tuple[tuple[int, int], list[StateGauge]] = (-1, -1), []
         metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
         metrics.collectors.append(self._set_comparison)
         metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
@@ -130,44 +110,11 @@ class ServerGauges:
         machine = self._server.machine
         if (index := machine.applied_index) == self._counted_index:
             return
-        gauges = await read_on_snapshot(machine.snapshot(), self._measure)
+        measures = self._state.measure_at(machine.index, machine.recent), *self._measures
+        gauges = await read_on_snapshot(
+            machine.snapshot(), lambda reader: [it for each in measures for it in each(reader)]
+        )
         self._counted_index = index
-        self._metrics.drop_gauge(_INSTANCES)
+        self._metrics.drop_gauge(INSTANCES_GAUGE)
         for name, value, labels in gauges:
             self._metrics.gauge(name, value, datacenter=self._datacenter, **labels)
-
-    def _instances(self, reader: Reader) -> list[StateGauge]:
-        version = self._server.machine.restore_index, AllHealth().index(reader)
-        if version != self._of_catalog[0]:
-            self._of_catalog = version, list(_count_instances(reader))
-        return self._of_catalog[1]
-
-    def _measure(self, reader: Reader) -> list[StateGauge]:
-        return [gauge for measure in self._measures for gauge in measure(reader)]
-
-
-def _count_state(reader: Reader) -> Iterator[StateGauge]:
-    """The size of the catalog, and the number of keys."""
-    _, usage = CountUsage().run(reader)
-    yield StateGauge("state.nodes", usage.nodes)
-    yield StateGauge("state.services", usage.services)
-    yield StateGauge("state.service_instances", usage.instances)
-    yield StateGauge("state.billable_service_instances", usage.billable)
-    yield StateGauge("state.kv_entries", sum(1 for _ in rows_under(reader, KV_ENTRIES)))
-
-
-def _count_instances(reader: Reader) -> Iterator[StateGauge]:
-    """The instances of each service by their state, as `registry health` judges them."""
-    counts: dict[str, Counter[str]] = defaultdict(Counter)
-    spellings: dict[str, str] = {}
-    for each in health_of(reader, INSTANCES.scan(reader)):
-        name = spellings.setdefault(fold(each.service.name), each.service.name)
-        failing = (check_state(it, CheckPast()) for it in each.checks if it.status != PASSING)
-        state = instance_state(name, "", "", "", failing)
-        counts[name][state.status] += 1
-    healthy = {name: (it[PASSING] + it[WARNING]) / it.total() for name, it in counts.items()}
-    down = [name for name, share in healthy.items() if not share and counts[name][CRITICAL]]
-    yield StateGauge("catalog.services_down", len(down))
-    for name in sorted(healthy, key=healthy.__getitem__)[:SERVICES_MAX]:
-        for status in URGENCY:
-            yield StateGauge(_INSTANCES, counts[name][status], {"service": name, "state": status})

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from registry.agent.api.actor import Actor
     from registry.agent.caller import Caller
     from registry.agent.facade import AgentFacade
-    from registry.agent.telemetry.server_gauges import StateGauge
+    from registry.agent.telemetry.state_counts import StateGauge
     from registry.agent.watches.status import Results
     from registry.plugin_api import Configurations, Releases
     from registry.storage.store import Reader

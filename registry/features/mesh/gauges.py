@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from registry.agent.telemetry.server_gauges import StateGauge
+from registry.agent.telemetry.state_counts import StateGauge
 from registry.features.mesh.entries import ENTRIES, ENTRY_KINDS
 from registry.state.tables import rows_under
 from registry.storage.store import Reader

@@ -2,10 +2,10 @@
 
     Service.Port == 80 and (Node.Meta.os == linux or "v1" in Service.Tags) and not Checks is empty
 
-`filter.lark` has the grammar. An expression is compiled to a function that takes an item as plain
-data with the API's field names and returns a boolean. The fields and their types follow from the
-type of the items. Compiling raises an error if an operator or a value does not fit the type of the
-field, even if no item has that field.
+`filter.lark` has the grammar. An expression is compiled to a function that takes an API object,
+or plain data with its field names, and returns a boolean. The fields and their types follow from
+the type of the items. Compiling raises an error if an operator or a value does not fit the type of
+the field, even if no item has that field.
 
 A selector that passes through a list of objects matches if any of them matches. If a map lacks the
 key, `==`, `in` and `is not empty` are false, and all others are true, even `matches`, as in Consul.
@@ -271,7 +271,7 @@ async def compile_soon(expression: str, kind: type) -> CompiledFilter:
 def compile_expression(
     expression: str, kind: type, *, strict: bool = False, tree: Tree[Any] | None = None
 ) -> CompiledFilter:
-    """Compile an expression to a function of an item of this type, given as plain data.
+    """Compile an expression to a function of an item of this type, or of its plain data.
 
     An empty expression matches every item. With `strict`, `matches` is false for a key that a map
     lacks. `tree` is the expression, if it is parsed already. Raises `InvalidFilter`.
@@ -452,4 +452,17 @@ def _at_path(path: tuple[str, ...], field: Any, test: Predicate, missing: bool) 
         below = _at_path(path[1:], field.item, test, missing)
         return lambda found: below(found[part]) if part in (found or ()) else missing
     below = _at_path(path[1:], field[part], test, missing)
-    return lambda found: below((found or {}).get(part))
+    return lambda found: below(_field_in(found, part))
+
+
+def _field_in(item: Any, name: str) -> Any:
+    """Return the field that has this name in the API, or None if the item's JSON lacks it."""
+    if not isinstance(item, msgspec.Struct):
+        return item.get(name) if item else None
+    value = getattr(item, _attributes(type(item)).get(name, ""), None)
+    return None if value is msgspec.UNSET else value
+
+
+@cache
+def _attributes(kind: type[msgspec.Struct]) -> dict[str, str]:
+    return dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))

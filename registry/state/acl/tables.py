@@ -13,6 +13,9 @@ timing of lookups cannot leak secrets. The change journal does not record these 
 
 import hashlib
 import uuid
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from itertools import chain
 from typing import ClassVar, Final, Self, override
 
 import msgspec
@@ -49,6 +52,8 @@ TOKENS_TOPIC: Final = table_topic("acl-tokens")
 RULES_INDEX: Final = "acl-rules"
 TOKENS_INDEX: Final = "acl-tokens"
 _LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
+
+_REMEMBERED_MAX = 10_000
 
 
 class AclCommand[T = object](Command[T], frozen=True, kw_only=True):
@@ -176,6 +181,11 @@ class NamedTable[Named: Policy | AclRole](Table[Named]):
     def current(self, reader: Reader, links: tuple[AclLink, ...]) -> tuple[AclLink, ...]:
         """Return the links with ids and current names, omitting links to deleted records."""
         return tuple(AclLink(each.id, each.name) for each in self.linked(reader, links))
+
+    def remembering(self, reader: Reader) -> Callable[[tuple[AclLink, ...]], tuple[AclLink, ...]]:
+        """Return `current` for this reader, with a memory of the links that it has read."""
+        one = lru_cache(_REMEMBERED_MAX)(lambda link: self.current(reader, (link,)))
+        return lambda links: tuple(dict.fromkeys(chain.from_iterable(map(one, links))))
 
     def save(self, tx: Transaction, record: Named) -> Named:
         known = self._take(tx, record.id)
@@ -318,6 +328,13 @@ def link_topics(token: Token | None) -> tuple[Topic, ...]:
 def with_current_links(reader: Reader, token: Token) -> Token:
     policies = POLICIES.current(reader, token.policies)
     return replace(token, policies=policies, roles=ROLES.current(reader, token.roles))
+
+
+def each_with_current_links(reader: Reader, tokens: Iterable[Token]) -> Iterator[Token]:
+    """Like `with_current_links`, and reads a policy or role once for all tokens that link it."""
+    policies, roles = POLICIES.remembering(reader), ROLES.remembering(reader)
+    for token in tokens:
+        yield replace(token, policies=policies(token.policies), roles=roles(token.roles))
 
 
 def canonical_bytes(record: Token | Policy | AclRole) -> bytes:

@@ -364,6 +364,10 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     by_kind: dict[str, int]
 
 
+def is_billable(service: Service) -> bool:
+    return not service.kind and service.name != _OWN_SERVICE
+
+
 class CountUsage(Query[Usage], tag="catalog-usage", frozen=True, kw_only=True):
     """The numbers of nodes, services and instances: `Usage`.
 
@@ -391,19 +395,19 @@ class CountUsage(Query[Usage], tag="catalog-usage", frozen=True, kw_only=True):
         permissions = ALL_PERMISSIONS if self.is_whole else permissions
         names = set()
         kinds: Counter[str] = Counter()
-        native = own = 0
+        native = billable = 0
         for service in readable_instances(permissions, reader, INSTANCES.scan(reader)):
             names.add(service.name)
             kinds[service.kind] += 1
             native += bool(service.connect and service.connect.get("Native"))
-            own += service.name == _OWN_SERVICE
+            billable += is_billable(service)
         usage = Usage(
             nodes=sum(may_read_node(permissions, node) for node in NODES.scan(reader)),
             services=len(names),
             instances=kinds.total(),
             native=native,
-            billable=kinds.pop("", 0) - own,
-            by_kind=dict(kinds),
+            billable=billable,
+            by_kind={kind: count for kind, count in kinds.items() if kind},
         )
         return max_index(reader, "services", "nodes"), usage
 

@@ -5,6 +5,7 @@ Elsewhere in the program they are milliseconds since 1970.
 
 import struct
 from datetime import UTC, datetime, timedelta, timezone
+from functools import lru_cache
 from typing import Final
 
 #: Go's text for a time that is not set.
@@ -31,10 +32,14 @@ def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: in
     if time_ms <= 0:
         return NO_TIME
     seconds, ms = divmod(min(time_ms, _LAST_MS - zone_s * 1000), 1000)
-    local = datetime(1970, 1, 1, tzinfo=timezone(timedelta(seconds=zone_s)))
-    text = (local + timedelta(seconds=seconds + zone_s)).isoformat()
+    text = (_epoch_in(zone_s) + timedelta(seconds=seconds + zone_s)).isoformat()
     digits = f"{ms:03}{rest_ns:06}".rstrip("0").ljust(digits_min, "0")
     return f"{text[:19]}{digits and '.'}{digits}{text[19:] if zone_s else 'Z'}"
+
+
+@lru_cache(64)
+def _epoch_in(zone_s: int) -> datetime:
+    return datetime(1970, 1, 1, tzinfo=timezone(timedelta(seconds=zone_s)))
 
 
 def pack_go_time(seconds: int, nanoseconds: int, zone_s: int = 0) -> bytes:

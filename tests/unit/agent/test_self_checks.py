@@ -17,7 +17,7 @@ import pytest
 from registry.agent.caller import Caller
 from registry.agent.self_checks import core, scheduler, tokens
 from registry.agent.self_checks.settings import differences, shared_settings
-from registry.agent.telemetry import server_gauges
+from registry.agent.telemetry import state_counts
 from registry.calls.self_checks import (
     AllFindingsCall,
     OwnFindingsCall,
@@ -351,7 +351,7 @@ async def test_a_large_fleet_costs_another_datacenter_few_questions() -> None:
 async def test_the_worst_services_have_gauges_for_tokens_that_may_read_them(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_gauges, "SERVICES_MAX", 1)
+    monkeypatch.setattr(state_counts, "SERVICES_MAX", 1)
     await agent.register("n", "shop", Check={"Name": "of the node", "Status": "critical"})
     await until_metrics(agent, 'service="shop",state="critical"} 1', 'service="consul"')
     token = await agent.token(agent=":read")

@@ -36,6 +36,7 @@ from registry.state.acl.tables import (
     TokenMaker,
     accessor_topic,
     acl_index,
+    each_with_current_links,
     find_token,
     first_to_expire,
     link_topics,
@@ -408,28 +409,30 @@ class ListTokens(
 
     @override
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        for token in ordered_by_secret(reader, self._matching(reader)):
-            yield with_current_links(reader, token)
+        ordered = ordered_by_secret(reader, self._matching(reader))
+        yield from each_with_current_links(reader, ordered)
         return acl_index(reader)
 
     @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Token, None, int]:
         if permissions.allows("acl", "", "write"):
             return (yield from self.rows(reader))
-        yield from (_shown(permissions, token) for token in self._matching(reader))
+        linked = each_with_current_links(reader, self._matching(reader))
+        yield from (_shown(permissions, token) for token in linked)
         return acl_index(reader)
 
     def _matching(self, reader: Reader) -> Iterator[Token]:
-        for stored in TOKENS.scan(reader):
-            token = with_current_links(reader, stored)
-            if (
-                fold(self.policy) in ("", *(link.id for link in token.policies))
-                and fold(self.role) in ("", *(link.id for link in token.roles))
-                and fold(self.auth_method) in ("", fold(token.auth_method))
-                and self.service in ("", *_service_names(token))
-                and not token.is_expired(self.at_ms)
-            ):
-                yield token
+        tokens = (each for each in TOKENS.scan(reader) if not each.is_expired(self.at_ms))
+        if not (self.policy or self.role or self.auth_method or self.service):
+            return tokens
+        return (
+            token
+            for token in each_with_current_links(reader, tokens)
+            if fold(self.policy) in ("", *(link.id for link in token.policies))
+            and fold(self.role) in ("", *(link.id for link in token.roles))
+            and fold(self.auth_method) in ("", fold(token.auth_method))
+            and self.service in ("", *_service_names(token))
+        )
 
 
 def ordered_by_secret(reader: Reader, tokens: Iterable[Token]) -> Iterator[Token]:

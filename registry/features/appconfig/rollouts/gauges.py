@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from registry.agent.telemetry.server_gauges import StateGauge
+from registry.agent.telemetry.state_counts import StateGauge
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.storage import ROLLOUTS, running_rollouts
 from registry.storage.store import Reader
