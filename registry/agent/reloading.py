@@ -446,9 +446,11 @@ class Reloader:
         old = self.loaded
         facade = self._facade
         # The handler of a watch may belong to a plugin.
-        watches_differ = (new.watches, new.plugin_settings) != (old.watches, old.plugin_settings)
+        keeps_handlers = new.plugin_settings == old.plugin_settings
         # The steps that can fail come first.
-        watches = await self._watches.prepare(new.watches) if all_parts or watches_differ else None
+        watches = None
+        if all_parts or new.watches != old.watches or not keeps_handlers:
+            watches = await self._watches.prepare(new.watches, keeps_handlers=keeps_handlers)
         await facade.local.files.apply(new.services, new.checks, new.files.placeholder_checks)
         self._sync.files_edited()
         if all_parts or new.config != old.config:

@@ -76,9 +76,13 @@ class Delivery:
         if isinstance(self.handle, IsolatedHandler):
             self.handle.close()
 
+    @property
+    def has_failed(self) -> bool:
+        return self.status.result in ("failed", "retrying")
+
     def rerun_if_failed(self) -> None:
         """Have the handler called with the latest state if its last run failed. Not for events."""
-        if self.status.result in ("failed", "retrying") and self._definition.type != "event":
+        if self.has_failed and self._definition.type != "event":
             self._offered.set()
 
     async def run(self, calls: HandlerCalls, rng: random.Random) -> None:

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -59,6 +59,15 @@ class Watch:
         return self.delivery.streak.note_at_s
 
 
+def _named(definitions: Iterable[WatchDefinition]) -> Iterator[tuple[str, WatchDefinition]]:
+    """Name each watch by its definition, with a number that tells equal watches apart."""
+    equals = Counter[bytes]()
+    for each in definitions:
+        encoded = msgspec.json.encode(each, order="deterministic")
+        equals[encoded] += 1
+        yield f"{equals[encoded]} {encoded.decode()}", each
+
+
 class Watches:
     """All watches of an agent. `render` comes from the HTTP layer.
 
@@ -84,18 +93,16 @@ class Watches:
         self._default_token = facade.acl.tokens.default
         facade.acl.tokens.listeners.append(self._use_default_token)
 
-    def replace(self, prepared: Iterable[Watch]) -> None:
+    def replace(self, prepared: Sequence[Watch]) -> None:
         """Run the watches from `prepare`. Only new watches call their handler right away."""
         watches: dict[str, Watch] = {}
-        equals: Counter[bytes] = Counter()
         old_events = self._old_events()
-        for new in prepared:
-            encoded = msgspec.json.encode(new.definition, order="deterministic")
-            equals[encoded] += 1
-            name = f"{equals[encoded]} {encoded.decode()}"
-            new.seen_events = SeenEvents(old_events if new.definition.type == "event" else ())
+        names = _named([each.definition for each in prepared])
+        for (name, definition), new in zip(names, prepared, strict=True):
             watches[name] = self._watches.get(name, new)
-            if name in self._watches:  # its plugin may have new settings
+            if name not in self._watches:
+                new.seen_events = SeenEvents(old_events if definition.type == "event" else ())
+            elif watches[name] is not new:
                 watches[name].delivery.replace_handler(new.delivery.handle)
         for name in self._watches.keys() - watches.keys():
             self._watches[name].delivery.close_handler()
@@ -137,10 +144,20 @@ class Watches:
         entries = [(watch.definition, watch.delivery.status) for watch in watches.values()]
         self._facade.part(WatchList).entries = entries
 
-    async def prepare(self, definitions: Iterable[WatchDefinition]) -> list[Watch]:
-        """Create watches without running them. Raises `ConfigError`."""
+    async def prepare(
+        self, definitions: Iterable[WatchDefinition], *, keeps_handlers: bool = False
+    ) -> list[Watch]:
+        """Create watches without running them. Raises `ConfigError`.
+
+        With `keeps_handlers`, an unchanged watch keeps a plugin's handler unless that has failed.
+        """
         made: list[Watch] = []
-        for each in definitions:
+        for name, each in _named(definitions):
+            running = self._watches.get(name)
+            is_kept = keeps_handlers and each.plugin_handler
+            if is_kept and running and not running.delivery.has_failed:
+                made.append(running)
+                continue
             # In a thread, because it waits until a plugin has created its handler.
             handle = await asyncio.to_thread(make_handler, each, self._facade.plugins)
             if handle is None:

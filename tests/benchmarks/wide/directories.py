@@ -104,7 +104,6 @@ def _fill_watches(site: Site) -> None:
 def _add_watch(site: Site) -> None:
     name = f"added{next(site.turns)}"
     _write(site, f"config.d/{name}", {"watches": [_watch(site, name)]})
-    site.put("/v1/agent/reload")
     _wait_for_call(site, name)
 
 

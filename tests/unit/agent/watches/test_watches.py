@@ -230,6 +230,29 @@ async def test_a_reload_runs_only_new_watches(
         assert len(recorder.calls) == 4
 
 
+async def test_a_reload_makes_a_plugins_handler_again_only_for_a_reason(
+    watches, backend, recorder, clock, monkeypatch
+):
+    made = []
+    monkeypatch.setattr(recorder, "create", lambda it: made.append(it.key) or recorder.handle)
+
+    async def reload(keys, **options):
+        made.clear()
+        wanted = [watch("key", key=each, plugin_handler="args") for each in keys]
+        watches.replace(await watches.prepare(wanted, **options))
+        await clock.settle()
+        return "".join(made)
+
+    async with running(watches):
+        assert await reload("ab") == "ab"
+        assert await reload("abc", keeps_handlers=True) == "c"
+        assert await reload("abc") == "abc"
+        recorder.failure = RuntimeError("down")
+        await put(backend, "b", b"1")
+        await clock.settle()
+        assert await reload("abc", keeps_handlers=True) == "b"
+
+
 async def test_an_edited_watch_waits_for_its_handler_and_others_do_not(
     watches: Watches, backend: Backend, recorder: Recorder, clock: ManualClock
 ) -> None:
