@@ -1,6 +1,7 @@
 """`services register` and `deregister`: with definition files or with flags."""
 
 from collections.abc import Iterator, Set
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,7 @@ from registry.cli.commands.plugins import brief_plugin_errors
 from registry.cli.deleting import may_exist
 from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
+from registry.errors import RegistryError
 from registry.plugins import Plugins
 from registry.values.text.goflags import Flag, integer, pairs_flag
 from registry.values.text.suffixes import format_suffix
@@ -60,10 +62,15 @@ def deregister(call: Invocation) -> None:
         names = [(body.get("Name", ""), body.get("ID", "")) for body in bodies]
         found = [(name, given or name) for name, given in names if given or name]
     unknown = []
+    listed = {}
+    if len(found) > 1:  # one request in place of one for each service
+        with suppress(RegistryError):
+            listed = call.client.get("/v1/agent/services").json()
     for name, service_id in found:
         # Existing scripts expect "registering" here, and an empty name with -id.
         with fails_as(f'Error registering service "{name}"'):
-            is_known = may_exist(call.client, key_path("/v1/agent/service", service_id))
+            path = key_path("/v1/agent/service", service_id)
+            is_known = listed.pop(service_id, None) or may_exist(call.client, path)
             try:
                 call.client.put(key_path("/v1/agent/service/deregister", service_id))
             except ApiError as error:
