@@ -49,7 +49,7 @@ def _registered(site: Site) -> int:
 def _fill(site: Site) -> None:
     for at in range(site.size):
         _write(site, f"config.d/s{at}", {"service": _service(site, f"s{at}")})
-    for name, size in ("all", site.size), ("some", site.size // 10):
+    for name, size in ("all", site.size), ("some", site.size // 10 + 1):
         _write(site, name, {"services": [_service(site, f"{name}{at}") for at in range(size)]})
     site.put("/v1/agent/reload")
     poll("the services", lambda: _registered(site) == site.size, 300, 0.5)
