@@ -28,7 +28,7 @@ READERS = {
         cli/rotate/agents.py features/console/files.py raft/shell/reports.py
     """,
     "we, and there is no field yet": """
-        app/validation.py docker/lifecycle.py rpc/pool.py testing/process.py
+        app/validation.py config/file_rules.py docker/lifecycle.py rpc/pool.py testing/process.py
     """,
 }
 

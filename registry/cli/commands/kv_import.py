@@ -34,7 +34,7 @@ _PROGRESS_KEYS_MIN = 100
 _HALF_LETTER = re.compile("[\ud800-\udfff]")
 
 #: Consul's beginning of the error for input that cannot be parsed.
-_UNREADABLE = "Cannot unmarshal data:"
+_UNREADABLE = "Cannot unmarshal data"
 _EXAMPLE = '{"key": "app/port", "value": "BASE64"}'
 
 
@@ -235,18 +235,18 @@ class _Progress:
 
 
 def _parse(data: bytes) -> list[dict[str, Any]]:
-    with fails_as(_UNREADABLE.removesuffix(":")):
+    with fails_as(_UNREADABLE):
         text = file_text(data)
-    raw = parse_json(text, _UNREADABLE)
+    raw = parse_json(text, f"{_UNREADABLE}:")
     if not isinstance(raw, list | None):
-        raise CommandError(f"{_UNREADABLE} give a list as `kv export` writes it: [{_EXAMPLE}]")
+        raise CommandError(f"{_UNREADABLE}: give a list as `kv export` writes it: [{_EXAMPLE}]")
     return [_import_entry(entry, number) for number, entry in enumerate(raw or [], 1)]
 
 
 def _import_entry(raw: Any, number: int) -> dict[str, Any]:
     """Read an entry: field names in any letter case, and defaults for missing or null fields."""
     if not isinstance(raw, dict):
-        raise CommandError(f"{_UNREADABLE} entry {number} must be an object, such as {_EXAMPLE}")
+        raise CommandError(f"{_UNREADABLE}: entry {number} must be an object, such as {_EXAMPLE}")
     entry: dict[str, Any] = {"key": "", "key_base64": "", "flags": 0, "value": ""}
     for given, value in raw.items():
         name = given.lower()
@@ -255,6 +255,6 @@ def _import_entry(raw: Any, number: int) -> dict[str, Any]:
         is_number = type(value) is int and 0 <= value < 1 << 64
         if not (is_number if name == "flags" else isinstance(value, str)):
             kind = "a whole number from 0 to 2^64 - 1" if name == "flags" else "a string"
-            raise CommandError(f'{_UNREADABLE} "{name}" of entry {number} must be {kind}')
+            raise CommandError(f'{_UNREADABLE}: "{name}" of entry {number} must be {kind}')
         entry[name] = value
     return entry

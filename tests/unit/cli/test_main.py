@@ -125,7 +125,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
         SERVER_FLAGS,
     ),
     "acl token delete": ("accessor-id id", SERVER_FLAGS),
-    "acl token ensure": ("grace wait watch", SERVER_FLAGS),
+    "acl token ensure": ("dry-run format grace wait watch", SERVER_FLAGS),
     "acl token list": ("format meta", SERVER_FLAGS),
     "acl token read": ("accessor-id expanded format id meta self", SERVER_FLAGS),
     "acl token update": (
@@ -160,7 +160,8 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "force-leave": ("partition prune wan", CLIENT_FLAGS),
     "health": ("format", SERVER_FLAGS),
     "info": ("format", CLIENT_FLAGS),
-    "init": ("add client create-tokens datacenter dir primary revive server wait", set()),
+    "init": ("add client create-tokens datacenter dir force primary remove revive server user wait",
+        set()),
     "join": ("partition wan", CLIENT_FLAGS),
     "keygen": ("", set()),
     "keyring": ("format install list list-primary local-only relay-factor remove use",

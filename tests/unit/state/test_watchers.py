@@ -29,7 +29,7 @@ from registry.features.appconfig.releases.queries import GetRelease, GetSummary,
 from registry.features.appconfig.rollouts.confirmations import AskedChecks
 from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serving.query import ListWholeFiles, ReadSources
 from registry.features.appconfig.serving.recording import CheckReports
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
@@ -155,6 +155,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     ReadSources: asked(
         ReadSources, app=("web",), instance=("", "s1"), node=("n1",), is_node_guessed=(False, True)
     ),
+    ListWholeFiles: asked(ListWholeFiles, app=("web",)),
     WatchInstances: asked(WatchInstances, buckets=((bucket_of("s1"),),)),
     HeldLocks: asked(HeldLocks, session=("", *(session_id(number) for number in range(1, 5)))),
     SessionInfo: asked(SessionInfo, id=[session_id(number) for number in range(1, 5)]),
