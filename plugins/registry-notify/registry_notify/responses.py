@@ -1,15 +1,19 @@
 """What a receiver's HTTP response says about the next attempt, also if Apprise has received it."""
 
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from email.utils import parsedate_to_datetime
-from functools import cache
+from functools import partial
+from types import ModuleType
 from typing import Any, NamedTuple
 
 #: The longest `Retry-After` that counts, so that one wrong header cannot silence the alarms.
 RETRY_AFTER_S_MAX = 3600.0
+#: The functions of the library requests that send a request.
+_SENDING = ("request", "get", "head", "options", "post", "put", "patch", "delete")
 
 
 class Response(NamedTuple):
@@ -32,25 +36,32 @@ _recorded: ContextVar[list[Response] | None] = ContextVar("recorded", default=No
 
 @contextmanager
 def recording() -> Iterator[list[Response]]:
-    """Collect the responses that the library requests gets within this block, and only there."""
-    _observe_requests()
+    """Collect the responses that Apprise's loaded services get within this block.
+
+    Apprise takes no session or hook, and its result has no headers. So the name `requests` is
+    replaced in the modules of its services. The library itself, which other plugins use, stays.
+    """
+    import requests  # imported here: only agents with settings need it
+
+    for name, module in sys.modules.copy().items():
+        if name.startswith("apprise.plugins.") and vars(module).get("requests") is requests:
+            vars(module)["requests"] = _Hooked(requests)
     responses: list[Response] = []
     with _recorded.set(responses):
         yield responses
 
 
-@cache
-def _observe_requests() -> None:
-    """Wrap `Session.send`. Apprise takes no session or hook, and its result has no headers."""
-    from requests import Session  # imported here: only agents with settings need it
+class _Hooked:
+    """Stands for the module `requests`, and gives each request a hook for its response."""
 
-    send = Session.send
+    def __init__(self, requests: ModuleType) -> None:
+        self._requests = requests
 
-    def observed(*arguments: Any, **options: Any) -> Any:
-        response = send(*arguments, **options)
-        if (responses := _recorded.get()) is not None:
-            pause = response.headers.get("Retry-After", "")
-            responses.append(Response(response.status_code, pause))
-        return response
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._requests, name)
+        return partial(found, hooks={"response": _record}) if name in _SENDING else found
 
-    Session.send = observed  # type: ignore[method-assign]
+
+def _record(response: Any, **_: Any) -> None:
+    if (responses := _recorded.get()) is not None:
+        responses.append(Response(response.status_code, response.headers.get("Retry-After", "")))

@@ -17,9 +17,12 @@ import pytest
 import registry_git
 import registry_notify
 import registry_vault
+import requests
 from registry_notify import following, sending
 from registry_notify.backlog import REFUSALS_MAX, Backlog
 from registry_notify.messages import Message
+from registry_notify.responses import recording
+from registry_notify.settings import apprise_for
 
 from registry.api_objects.reasons import SENTENCES, Reason
 from registry.errors import ConfigError
@@ -442,6 +445,16 @@ async def test_a_rate_limit_is_waited_for_and_drops_nothing(chat: Chat, is_signe
         await until(lambda: len(chat.messages) == 2)
     assert re.findall(r"(\w+) is down", str(chat.messages)) == ["first", "second"]
     assert min(later - earlier for earlier, later in itertools.pairwise(times_s)) >= 0.14
+
+
+@pytest.mark.parametrize("scheme", ["json", "form", "gotify", "mmost"])
+def test_only_the_responses_of_apprise_are_recorded(chat: Chat, scheme: str) -> None:
+    sender = apprise_for(f"{scheme}://{chat.stub.address}/token")
+    with recording() as responses:
+        assert not sender.notify("text")
+        requests.get(f"http://{chat.stub.address}/of-another-plugin", timeout=60)
+    assert len(responses) == 1
+    assert requests.Session.send.__module__ == "requests.sessions"
 
 
 def test_retry_after_is_seconds_or_a_date_and_has_a_limit() -> None:
