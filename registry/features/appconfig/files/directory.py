@@ -84,9 +84,9 @@ def wanted_paths(
 
 
 def _like_manifest(paths: list[str], manifest: Manifest) -> list[str]:
-    return [
-        each for each in like_manifest(paths) if each in without_ignored(paths, manifest.ignore)
-    ]
+    if not (similar := like_manifest(paths)):
+        return []
+    return sorted(set(similar).intersection(without_ignored(paths, manifest.ignore)))
 
 
 def read_directory(
