@@ -90,13 +90,13 @@ def test_a_login_returns_to_its_page_and_the_sign_out_deletes_its_token(
     sign_out(page, admin)
 
 
-def test_a_login_may_finish_before_the_page_has_started(page: Page) -> None:
+def test_a_login_may_finish_before_the_page_has_started(page: Page, admin: Client) -> None:
     expect(page.get_by_role("button", name="Sign in with Example ID")).to_be_visible()
     # The first request after the return from the provider gets no answer.
     page.route("**/v1/internal/ui/start", lambda _route: None, times=1)
     sign_in_at_provider(page, "ada")
     expect(page.get_by_role("main")).to_contain_text("payments")
-    press(page, "Sign out")
+    sign_out(page, admin)
 
 
 def test_refusals_are_shown(

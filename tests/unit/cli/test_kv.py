@@ -343,9 +343,9 @@ def test_the_help_shows_examples() -> None:
 
 
 def test_import_reads_what_powershell_has_saved(registry: RunCommand, tmp_path: Path) -> None:
-    text = '[{"key": "saved/é", "value": "YQ=="}]'
+    text = '[{"key": "powershell/é", "value": "YQ=="}]'
     (path := tmp_path / "export.json").write_text(text, "latin-1")
     assert "save it as UTF-8 (at line 1)" in registry("kv", "import", f"@{path}").err
     path.write_text(text, "utf-16")
     assert registry("kv", "import", f"@{path}").status == 0
-    assert registry("kv", "get", "saved/é").out == "a\n"
+    assert registry("kv", "get", "powershell/é").out == "a\n"
