@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
+from browser.answers import unanswered, wait_for_answers
 from browser.test_pages import PHONE, WIDE, assert_accessible
 from registry.server import clocks
 from registry.testing.agent_thread import AgentThread, agent_thread
@@ -221,11 +222,13 @@ def test_a_quiet_overview_shows_a_new_finding(
     with AgentProcess(tmp_path, arguments=("-server", "-bootstrap", "-ui")) as agent:
         page = open_window(agent)
         page.clock.install()
+        running = unanswered(page)
         page.goto("overview")
         main = page.get_by_role("main")
         expect(main).to_contain_text("All is well")
 
         def shows_later(text: str) -> bool:
+            wait_for_answers(page, running)  # or the jump would reach their time limits
             page.clock.fast_forward("00:30")
             return text in main.inner_text()
 

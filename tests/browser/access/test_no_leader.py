@@ -1,13 +1,13 @@
 """Two of three servers are down. The UI of the survivor and that of a client agent still work."""
 
-import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, Request, expect
+from playwright.sync_api import Page, expect
 
 from browser.access.users import MASTER, client_of, create_token, open_as, press, sign_in, visit
+from browser.answers import unanswered, wait_for_answers
 from browser.test_pages import PAGES
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import START_LIMIT_S, AgentProcess, wait_until
@@ -34,7 +34,6 @@ READER = " ".join(
     )
 )
 SHOWN = dict(PAGES.values()) | {"cluster": "client1", "access/tokens": "on-call"}
-BLOCKS = re.compile(r"[?&]index=|/v1/stream")
 
 
 @pytest.fixture
@@ -51,23 +50,6 @@ def agents(tmp_path: Path) -> Iterator[list[AgentProcess]]:
         yield cluster.agents
     finally:
         cluster.kill()
-
-
-def unanswered(page: Page) -> set[Request]:
-    """Return a set that always has the page's running requests, without those that block."""
-    running: set[Request] = set()
-    page.on("request", lambda request: None if BLOCKS.search(request.url) else running.add(request))
-    page.on("requestfinished", lambda request: running.discard(request))
-    page.on("requestfailed", lambda request: running.discard(request))
-    return running
-
-
-def wait_for_answers(page: Page, running: set[Request]) -> None:
-    def are_answered() -> bool:
-        page.evaluate("0")  # lets Playwright deliver events
-        return not running
-
-    wait_until(are_answered, lambda: f"answers to {[each.url for each in running]}")
 
 
 def test_all_pages_work_without_a_leader(
