@@ -164,14 +164,14 @@ class ClusterDirectory:
         files = {}
         for name in sorted(self.tokens().keys() - SHARED_TOKENS.keys()):
             path = self.hosts / name / "agent.json"
-            files[path] = with_servers(path.read_text(), addresses.get(name, ""), before, after)
+            files[path] = with_servers(read_text(path), addresses.get(name, ""), before, after)
         urls = [each.https_url for each in after.servers]
         scripts = [each / "env.sh" for each in (self.admin, *self.user_folders())]
         for path in filter(Path.exists, scripts):
-            files[path] = path.read_text()
+            files[path] = read_text(path)
             for gone in {each.https_url for each in before.servers} - set(urls):
                 files[path] = files[path].replace(shlex.quote(gone), shlex.quote(urls[0]))
-        return {path: text for path, text in files.items() if text != path.read_text()}
+        return {path: text for path, text in files.items() if text != read_text(path)}
 
     def user_folders(self) -> list[Path]:
         return sorted(each for each in self.users.glob("*") if certificate_of(each).exists())

@@ -97,6 +97,7 @@ def test_the_other_hosts_learn_of_an_added_server(cli: RunCommand) -> None:
     cli("init", "-server=a=10.0.0.1", "-client=web", "-client=cloud")
     own = json.dumps(config("cloud") | {"retry_join": ["provider=aws tag_key=a tag_value=b"]})
     (CLUSTER / "hosts/cloud/agent.json").write_text(own)
+    (CLUSTER / "hosts/web/agent.json").write_text(json.dumps(config("web")), "utf-16")
     assert "for h in a web; do scp" in cli("init", "-add", "-server=b=fd00::2").out
     assert config("a")["retry_join"] == ["[fd00::2]"]
     assert config("web")["retry_join"] == ["10.0.0.1", "[fd00::2]"]
