@@ -239,6 +239,24 @@ def test_a_service_of_a_script_is_left_alone(agent: Client, start: Start) -> Non
     assert "somebody else has registered web-3" in said()
 
 
+def test_the_output_of_a_check_is_its_own(agent: Client) -> None:
+    def errors(*words: str) -> str:
+        command = sys.executable, "-m", "registry", "appconfig", "exec", "web", "-cache=off"
+        program = "--", "sh", "-c", "echo no answer >&2"
+        return subprocess.check_output(
+            [*command, "-once", *words, *program],
+            stdin=subprocess.DEVNULL,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+
+    files = {"web/default.yaml": "{a: 1, b: 2}"}
+    agent.put("/v1/release/apply", json_body={"Files": files, "Now": True})
+    assert errors("-instance=web-1", "-env=A") == "no answer\n"
+    assert "-env has C, but no value" in errors("-instance=web-1", "-env=C")
+    assert "left out (not allowed by -env or -env-prefix): B" in errors("-env=A")
+
+
 @pytest.mark.parametrize("words", [[], ["-register", "-port=81"]], ids=["instance", "register"])
 def test_a_single_run_has_the_values_of_a_canary_and_changes_nothing(
     agent: Client, start: Start, words: list[str]

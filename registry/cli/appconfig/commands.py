@@ -104,7 +104,8 @@ def run(call: Invocation) -> int:
         base = {name: text for name, text in base.items() if name in SOCKET_VARIABLES}
     allowed = [pattern for each in call["env"] for pattern in each]
     wants_variables = allowed or call["env-prefix"] or not (call["out"] or call["file"])
-    rules = VariableRules(allowed, call["env-prefix"], base) if wants_variables else None
+    is_check = bool(call["once"] and call["instance"] and allowed)  # its output goes to the catalog
+    rules = VariableRules(allowed, call["env-prefix"], base, is_check) if wants_variables else None
     instance = options.instance_of(call, app, _say, follows=not call["once"])
     target = options.target_of(call, rules, _say, starts_program=True)
     sidecar = _sidecar(call, target, instance)

@@ -82,6 +82,8 @@ class VariableRules:
     allowed: Sequence[str]
     prefix: str
     inherited: Mapping[str, str]
+    #: Whether the program means to take only a few values, so that the others are not `left_out`.
+    takes_few: bool = False
 
     def choose(self, offered: OfferedVariables, delivered: Collection[str]) -> Choice:
         """Sort the offered variables. Raises `Unusable` if one that is allowed cannot be set.
@@ -93,6 +95,8 @@ class VariableRules:
         used = set(delivered)
         for given, offer in offered.items():
             name = given if self._matches(given) else self.prefix + given
+            if self.takes_few and not self._is_asked_for(name):
+                continue
             if reason := self._name_error(name):
                 skipped[given] = name, reason
             elif offer is None:
@@ -113,8 +117,11 @@ class VariableRules:
     def _matches(self, name: str) -> bool:
         return any(_is_like(name, each) for each in self.allowed)
 
+    def _is_asked_for(self, name: str) -> bool:
+        return bool(self.prefix) or self._matches(name)
+
     def _name_error(self, name: str) -> str | None:
-        if not (self.prefix or self._matches(name)):
+        if not self._is_asked_for(name):
             return "not allowed by -env or -env-prefix"
         if not _NAME.fullmatch(name):
             return "no valid name"
