@@ -166,7 +166,8 @@ def instance_of(
         call["port"] or call["health"] or (call["instance"] and call["service"])
     ):
         raise UsageError(
-            "-register needs -port or -health. For a program without a port, such as a worker, "
+            "-register needs -port or -health. If the service is already registered, give only "
+            "-instance=ID. For a program without a port, such as a worker, "
             "give -instance=ID and -service=NAME, and list NAME in the manifest's rollout.services"
         )
     call.warns_of_filter = False  # the agent hides only other services and their checks

@@ -470,6 +470,7 @@ def test_the_host_says_which_variables_a_release_sets(
         ("exec -env-prefix=npm_config_ true", "can run code"),
         ("exec -reload-signal=HUP -- true", "needs -out or -file"),
         ("exec -register -- true", "needs -port or -health"),
+        ("exec -register -instance=a -- true", "give only -instance=ID"),
         ("render -follow", "needs -out or -file"),
         ("render -follow -file=a", "NAME=PATH"),
         ("render -out=a -file=b=a", "a path of its own"),
