@@ -41,6 +41,7 @@ def test_a_reader_can_follow(page: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_reader_can_follow_the_tutorial_and_causes_each_warning(tmp_path: Path) -> None:
+    (tmp_path / "examples").symlink_to(REPOSITORY / "examples")  # the reader begins in a clone
     follow(DOCS / "tutorial.md", tmp_path)
     log = (tmp_path / "tutorial/agent.log").read_text()
     log = re.sub(r".*checks are late.*", "", log)  # other tests may overload this machine
