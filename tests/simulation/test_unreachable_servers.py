@@ -27,11 +27,12 @@ async def lose_one_server_after_another(cluster: Cluster) -> None:
         return "" if len(await read("/v1/status/peers")) == 3 else "no"
 
     await cluster.within(60, "three servers", peers_are_missing)
-    assert await ask("?probe") == {"Outage": None, "Silent": []}
+    led = {"Outage": None, "Address": await read("/v1/status/leader")}
+    assert await ask("?probe") == led | {"Silent": []}
     first, second, last = sorted(cluster.servers, key=lambda each: each is cluster.leader())
     first.crash(loses_power=True)
-    assert await ask("?probe") == {"Outage": None, "Silent": [f"{first.ip}:8300"]}
-    assert await ask() == {"Outage": None, "Silent": []}
+    assert await ask("?probe") == led | {"Silent": [f"{first.ip}:8300"]}
+    assert await ask() == led | {"Silent": []}
 
     second.crash(loses_power=True)
     await cluster.within(30, "the loss of the quorum", leader_remains)

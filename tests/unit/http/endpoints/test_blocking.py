@@ -89,6 +89,7 @@ URLS: dict[str, tuple[str, ...]] = {
     "/v1/release/repositories": ("/v1/release/repositories",),
     "/v1/release/applications": ("/v1/release/applications",),
     "/v1/release/commits": ("/v1/release/commits",),
+    "/v1/release/files/{app}": ("/v1/release/files/web",),
     "/v1/release/list": ("/v1/release/list",),
     "/v1/release/overrides/{app}": ("/v1/release/overrides/web",),
     "/v1/release/status/{app}": ("/v1/release/status/web",),
