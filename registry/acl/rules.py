@@ -1,6 +1,6 @@
 """Parses the rule texts of policies, in HCL or JSON. The error texts are part of the API."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
@@ -98,7 +98,8 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
     return tuple(rules)
 
 
-def read_document(text: str) -> dict[str, Any]:
+@lru_cache(maxsize=2)  # a write validates, checks and applies one text
+def read_document(text: str) -> Mapping[str, Any]:
     """Parse a rule text into a dict, without validating the rules. Raises `InvalidRules`."""
     if len(text) > RULES_LENGTH_MAX:
         raise UnreadableRules(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
