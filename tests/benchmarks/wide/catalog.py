@@ -1,5 +1,6 @@
 """The catalog and its health. Half of the instances belong to `web`; other services are small."""
 
+import time
 from collections.abc import Iterator
 from urllib.parse import quote
 
@@ -43,6 +44,12 @@ def _change(site: Site) -> None:
     site.transact([_check(site, 0, "warning" if turn % 2 else "passing"), changed])
 
 
+def _write_and_rest(site: Site) -> None:
+    """After a count of its state, the registry serves the old gauges for a while."""
+    site.put("/v1/kv/counted", site.text(8).encode())
+    time.sleep(1.5)
+
+
 def _read(name: str, path: str, *, has_peer: bool = True) -> Job:
     return Job(name, "HTTP", lambda it: it.get(quote(path, "/?=&")), _change, has_peer)
 
@@ -84,7 +91,7 @@ _JOBS = [
     _read("service_checks", "/v1/health/checks/web"),
     _read("console_services", "/v1/internal/ui/services"),
     _read("console_nodes", "/v1/internal/ui/nodes"),
-    _read("metrics", "/v1/agent/metrics"),
+    Job("metrics", "HTTP", lambda it: it.get("/v1/agent/metrics"), _write_and_rest),
     Job("list_nodes", "command", lambda it: it.command("catalog", "nodes", "-detailed"), _change),
     Job("watch", "command", _watch, _change),
     Job("health", "command", lambda it: it.command("health", statuses=JUDGED), _change, False),
