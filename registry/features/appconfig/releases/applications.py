@@ -1,6 +1,7 @@
 """The applications and repositories that a token may see, and the overrides of one application."""
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
+from functools import cache, partial
 from typing import override
 
 from msgspec.structs import replace
@@ -72,12 +73,22 @@ class ListApplications(
         if self.service:
             service = fold(self.service)
             rows = (each for each in rows if service in member_services(reader, each))
-        yield from filter(None, (_application(permissions, reader, each) for each in rows))
+        # A release lists all its applications, so it must not be read again for each of them.
+        origin_of = cache(partial(_time_and_message, reader))
+        yield from filter(None, (_application(permissions, reader, it, origin_of) for it in rows))
         return 0
 
 
+def _time_and_message(reader: Reader, number: int) -> tuple[str, str]:
+    release = get_release(reader, number)
+    return (shown_time(release.time_ms), release.message) if release else ("", "")
+
+
 def _application(
-    permissions: Permissions, reader: Reader, current: Current
+    permissions: Permissions,
+    reader: Reader,
+    current: Current,
+    origin_of: Callable[[int], tuple[str, str]],
 ) -> ApplicationObject | None:
     """Describe an application, with only the profiles and releases that the token may see."""
     app = current.app
@@ -92,7 +103,7 @@ def _application(
     readable = [name for name in names if may_read(permissions, prefix_of(app, name))]
     if not (is_listed or readable):
         return None
-    release = get_release(reader, current.number) if is_listed else None
+    time, message = origin_of(current.number) if is_listed else ("", "")
     return ApplicationObject(
         name=app,
         profiles=list(filter(None, readable)),
@@ -100,8 +111,8 @@ def _application(
         known=current.is_known,
         repository=current.repository if is_listed else "",
         release=current.number if is_listed else 0,
-        time=shown_time(release.time_ms) if release else "",
-        message=release.message if release else "",
+        time=time,
+        message=message,
         behind=is_listed and stays_behind(reader, current),
         hold_cause=current.hold_cause if is_listed else "",
         guarded_by=current.guarded_by if is_listed else "",

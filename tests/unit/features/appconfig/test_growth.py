@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from registry.features.appconfig.documents import merging
 from registry.features.appconfig.files.directory import read_directory
+from registry.features.appconfig.releases import applications as listing
 from registry.features.appconfig.releases import packing
 from registry.features.appconfig.releases.comparing import Case, Merger, compare, readers_with
 from registry.features.appconfig.releases.contained import without_contained
@@ -108,3 +109,11 @@ async def test_a_plan_refuses_what_would_not_fit(
                 refused = await agent.send(line, body={"Files": applications(20) | noise})
                 assert (refused.status_code, "60 small files" in refused.text) == (400, True)
                 assert await agent.status(line, body={"Files": applications(20)}) == status
+
+
+async def test_a_list_of_applications_reads_their_release_once(monkeypatch):
+    async with guarded_agent() as agent:
+        await agent.ok(APPLY, body={"Files": applications(20), "Message": "All"})
+        monkeypatch.setattr(listing, "get_release", counted := Mock(wraps=listing.get_release))
+        listed = await agent.ok("GET release/applications")
+    assert ([each["Message"] for each in listed], counted.call_count) == (["All"] * 20, 1)
