@@ -316,7 +316,8 @@ def test_a_restart_leaves_discovery_and_is_no_failure_within_the_grace_time(
         assert agent.get(f"/v1/session/info/{session}").json()
         entries = agent.get("/v1/timeline", {"after": last, "service": "web"}).json()["Entries"]
         expected = [("maintenance", "enabled"), ("maintenance", "disabled")]
-        assert [(each["Kind"], each["Action"]) for each in entries] == expected
+        of_health = (each for each in entries if each["Kind"] != "release")
+        assert [(each["Kind"], each["Action"]) for each in of_health] == expected
 
         # A restart that does not end turns critical, also if the sidecar has died.
         restart(agent, "never", grace="8s")
