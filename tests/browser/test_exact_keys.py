@@ -99,11 +99,17 @@ def test_a_click_beside_the_dialog_does_not_stop_a_move(page, client):
     held = []
     page.route("**/v1/txn*", lambda route: held.append(route))
     dialog = move(page, "slow/", "arrived/")
-    for step in "the plan", "the write", "its check", "the deletion", "its check":
-        wait_until(lambda: page.evaluate("true") and held, step)
-        page.mouse.click(2, 2)
-        page.keyboard.press("Escape")
-        held.pop().continue_()
+
+    def has_arrived():
+        """Click while each request waits: for the plan, the writes, their checks and previews."""
+        if held:
+            page.mouse.click(2, 2)
+            page.keyboard.press("Escape")
+            held.pop(0).continue_()
+        return page.evaluate("location.pathname").endswith("/arrived/")
+
+    wait_until(has_arrived, "the end of the move", seconds=60)
+    page.unroute_all(behavior="ignoreErrors")
     expect(page.get_by_role("heading", name="arrived/")).to_be_visible()
     expect(dialog).to_be_hidden()
     assert (client.kv_get("slow/a"), client.kv_get("arrived/a")) == (None, b"1")
