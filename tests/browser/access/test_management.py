@@ -159,3 +159,15 @@ def test_a_change_of_a_policy_is_shown_before_the_policy_is_deleted(page, admin)
     press(dialog, "Delete")
     expect(main.get_by_role("list", name="Policies")).to_be_visible()
     assert policy_id not in str(admin.get("/v1/acl/policies").json())
+
+
+def test_ones_own_edit_is_no_conflict_before_the_list_has_caught_up(page, admin):
+    role = admin.put("/v1/acl/role", json_body={"Name": "brief"}).json()
+    page.route(lambda url: "/v1/acl/roles" in url and "index=" in url, lambda route: None)
+    open_as(page, f"access/roles/{role['ID']}?edit=1")
+    page.get_by_label("Description").fill("Edited")
+    save(page)
+    press(page, "Delete")
+    press(page.get_by_role("dialog"), "Delete")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert role["ID"] not in [each["ID"] for each in admin.get("/v1/acl/roles").json()]

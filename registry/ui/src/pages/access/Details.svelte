@@ -28,12 +28,17 @@
   $effect(() => void (hasDraft(draftName) && !isEditing && router.filter("edit", "1")));
   const version = $derived(JSON.stringify(listed));
 
+  /** The user's own save counts as seen at once. A read from before it must not bring back the old version. */
+  let saves = $state(0);
+  const onSaved = (stored: AclObject) => ([item, saves] = [stored, saves + 1]);
+
   $effect(() => {
     void version;
     followRecoveries();
+    const asked = saves;
     let isCurrent = true;
     read(kind, id).then(
-      (found) => isCurrent && ([item, problem] = [found, ""]),
+      (found) => isCurrent && asked === saves && ([item, problem] = [found, ""]),
       (failure) => (problem = failure.message),
     );
     return () => (isCurrent = false);
@@ -64,7 +69,7 @@
 </div>
 {#if problem}<Notice kind="bad" title={problem} />{/if}
 {#if item && isEditing}
-  <Form {kind} {item} {draftName} />
+  <Form {kind} {item} {draftName} {onSaved} />
 {:else if item}
   <Facts {item} hasSecret={kind === "tokens"} />
   {#if item.Rules}

@@ -15,7 +15,7 @@
   import { t } from "./words";
 
   /** Edits a token, policy or role, and shows the difference before saving. `item` is empty for a new one. */
-  const { kind, item, draftName }: { kind: Kind; item: AclObject; draftName: string } = $props();
+  const { kind, item, draftName, onSaved }: { kind: Kind; item: AclObject; draftName: string; onSaved?: (stored: AclObject) => void } = $props();
 
   const EXAMPLE = 'key_prefix "config/" { policy = "read" }';
 
@@ -50,7 +50,9 @@
       // These endpoints have no check-and-set, so look for another user's change just before writing.
       const current = id ? await read(kind, id) : saved;
       if (current.ModifyIndex === saved.ModifyIndex) {
-        leave(await write(kind, edited));
+        const stored = await write(kind, edited);
+        onSaved?.(stored);
+        leave(idOf(stored));
         say(t("saved"));
       } else saved = current;
     } catch (failure) {

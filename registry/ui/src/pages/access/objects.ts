@@ -36,9 +36,11 @@ export async function readSecret(accessor: string): Promise<string> {
   return SecretID;
 }
 
-/** Creates or replaces an object and returns its ID. */
-export const write = async (kind: Kind, item: AclObject): Promise<string> =>
-  idOf(await send<AclObject>("PUT", urlOf(kind, idOf(item)), {}, item));
+/** Creates or replaces an object, and returns it as `read` would. */
+export async function write(kind: Kind, item: AclObject): Promise<AclObject> {
+  const { SecretID: _, ...stored } = await send<AclObject & { SecretID?: string }>("PUT", urlOf(kind, idOf(item)), {}, item);
+  return stored;
+}
 
 /** Makes a token with the same rights and a new secret. Returns its accessor. */
 export const clone = async (accessor: string): Promise<string> => idOf(await send<AclObject>("PUT", `${urlOf("tokens", accessor)}/clone`, {}, {}));
