@@ -1,6 +1,6 @@
 """Parses the rule texts of policies, in HCL or JSON. The error texts are part of the API."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple
 
@@ -47,6 +47,9 @@ ATTRIBUTES: Final[dict[Resource, tuple[str, Resource]]] = {
 #: The longest rule text, in characters: about 3,000 rules. It limits the time to parse a policy.
 RULES_LENGTH_MAX: Final = limits.RULES.maximum
 
+_BLOCKS: Final = (*NAMED, *IGNORED_BLOCKS)
+_WORDS: Final = (*UNNAMED, *_BLOCKS, *(f"{each}_prefix" for each in _BLOCKS))
+
 _USUAL_LEVELS: Final[tuple[RuleLevel, ...]] = ("read", "write", "deny")
 _LEVELS: Final[dict[Resource, tuple[RuleLevel, ...]]] = {
     "key": ("read", "list", "write", "deny"),
@@ -78,13 +81,27 @@ class AclRule(NamedTuple):
         return f'{word} {quote_hcl(self.name)} {{ {attribute} = "{self.access}" }}'
 
 
-@lru_cache(maxsize=256)  # many tokens share a policy
-def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[AclRule, ...]:
+class _Parsed(NamedTuple):
+    rules: tuple[AclRule, ...]
+    #: The first word that gives no permissions, and the words that may stand in its place.
+    unknown: tuple[str, Sequence[str]] | None
+
+
+def parse_rules(
+    text: str, policy: str = "", *, legacy: bool = False, is_kept: bool = True
+) -> tuple[AclRule, ...]:
     """Return the rules of the policy named `policy`. Raises `InvalidRules`.
 
     Unknown words give no permissions and are ignored. In a `legacy` text each name is a prefix.
+    Without `is_kept`, the text does not evict stored policies from the cache.
     """
+    return (_parse if is_kept else _parse.__wrapped__)(text, policy, legacy).rules
+
+
+@lru_cache(maxsize=256)  # many tokens share a policy, and its write has parsed it already
+def _parse(text: str, policy: str, legacy: bool) -> _Parsed:
     rules = []
+    unknown: tuple[str, Sequence[str]] | None = None
     for spelling, value in read_document(text).items():
         word = fold(spelling)
         resource = word.removesuffix("_prefix")
@@ -92,14 +109,25 @@ def parse_rules(text: str, policy: str = "", *, legacy: bool = False) -> tuple[A
             rules.append(AclRule(word, "", False, _level(value, word, word), policy))
         elif is_one_of(resource, NAMED):
             prefix = legacy or word != resource
+            attribute, controlled = ATTRIBUTES.get(resource, ("", None))
+            known = ("policy", "sentinel", attribute) if attribute else ("policy", "sentinel")
             for name, body in named_blocks(word, value):
-                for controlled, level in _levels(resource, word, name, body):
+                attributes = {}
+                for key, given in body.items():
+                    attributes[folded := fold(key)] = given
+                    if folded not in known:
+                        unknown = unknown or (key, known)
+                level = _level(attributes.get("policy", ""), resource, word, name)
+                rules.append(AclRule(resource, name, prefix, level, policy))
+                if controlled and (given := attributes.get(attribute, "")) != "":
+                    level = _level(given, controlled, f"{word} {attribute}", name)
                     rules.append(AclRule(controlled, name, prefix, level, policy))
-    return tuple(rules)
+        elif word not in _WORDS:
+            unknown = unknown or (spelling, _WORDS)
+    return _Parsed(tuple(rules), unknown)
 
 
-@lru_cache(maxsize=2)  # a write validates, checks and applies one text
-def read_document(text: str) -> Mapping[str, Any]:
+def read_document(text: str) -> dict[str, Any]:
     """Parse a rule text into a dict, without validating the rules. Raises `InvalidRules`."""
     if len(text) > RULES_LENGTH_MAX:
         raise UnreadableRules(f"longer than {RULES_LENGTH_MAX} characters: use several policies")
@@ -112,47 +140,37 @@ def read_document(text: str) -> Mapping[str, Any]:
 def rules_error(text: str, policy: str = "") -> str | None:
     """Return the error message if `text` does not parse as the rules of a policy, else None."""
     try:
-        parse_rules(text, policy, legacy=False)
+        parse_rules(text, policy)
     except InvalidRules as error:
         return str(error)
     return None
 
 
-def unclear_rules_error(text: str) -> str | None:
+def unclear_rules_error(text: str, policy: str = "") -> str | None:
     """Return a message about the first thing that `parse_rules` would ignore or misread, or None.
 
     A misspelled word or name in a `deny` rule denies nothing, so new rules must have none. A text
     that does not parse gives None, because `rules_error` reports it.
     """
-    if rules_error(text):
+    try:
+        rules, unknown = _parse(text, policy, False)
+    except InvalidRules:
         return None
     try:
         validate_clear(text)
-        validate_names(text, (rule.name for rule in parse_rules(text, "", legacy=False)))
+        validate_names(text, (rule.name for rule in rules))
     except InvalidText as error:
         return str(error)
-    blocks = (*NAMED, *IGNORED_BLOCKS)
-    words = [*UNNAMED, *blocks, *(f"{each}_prefix" for each in blocks)]
-    for spelling, value in read_document(text).items():
-        if (word := fold(spelling)) not in words:
-            return _unknown(spelling, words)
-        if is_one_of(resource := word.removesuffix("_prefix"), NAMED):
-            known = ["policy", "sentinel", *ATTRIBUTES.get(resource, ())[:1]]
-            for _, body in named_blocks(word, value):
-                if unknown := [each for each in body if fold(each) not in known]:
-                    return _unknown(unknown[0], known)
-    return None
-
-
-def _unknown(word: str, known: list[str]) -> str:
-    shown = word[:100]
-    return f"unknown word {quote(shown)}{did_you_mean(closest_name(shown, known))}"
+    if unknown is None:
+        return None
+    shown = unknown[0][:100]
+    return f"unknown word {quote(shown)}{did_you_mean(closest_name(shown, unknown[1]))}"
 
 
 def named_blocks(word: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield name and body of each block `word "name" { … }`. Without a label, the name is ""."""
     for block in _blocks(word, value):
-        if any(isinstance(member, str) for member in block.values()):
+        if str in map(type, block.values()):
             yield "", block
             continue
         for name, bodies in block.items():
@@ -162,21 +180,10 @@ def named_blocks(word: str, value: Any) -> Iterator[tuple[str, dict[str, Any]]]:
 
 def _blocks(word: str, value: Any) -> list[dict[str, Any]]:
     blocks = value if isinstance(value, list) else [value]
-    if not all(isinstance(block, dict) for block in blocks):
-        raise UnreadableRules(f'expected a block such as {word} "name" {{ policy = "read" }}')
+    for block in blocks:
+        if not isinstance(block, dict):
+            raise UnreadableRules(f'expected a block such as {word} "name" {{ policy = "read" }}')
     return blocks
-
-
-def _levels(
-    resource: Resource, word: str, name: str, body: dict[str, Any]
-) -> Iterator[tuple[Resource, RuleLevel]]:
-    """Yield each resource that a block controls, with its level."""
-    attributes = {fold(key): value for key, value in body.items()}
-    yield resource, _level(attributes.get("policy", ""), resource, word, name)
-    if resource in ATTRIBUTES:
-        attribute, controlled = ATTRIBUTES[resource]
-        if attributes.get(attribute, "") != "":
-            yield controlled, _level(attributes[attribute], controlled, f"{word} {attribute}", name)
 
 
 def _level(value: Any, resource: Resource, word: str, name: str | None = None) -> RuleLevel:

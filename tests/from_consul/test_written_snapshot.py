@@ -152,7 +152,7 @@ async def test_each_token_has_the_same_rights(
     ours: InProcessAgent, process: ConsulAgent, consul: httpx.AsyncClient, monkeypatch
 ) -> None:
     # A new policy may have no unknown word, but one that an earlier release has stored may.
-    monkeypatch.setattr("registry.features.acl.http.common.unclear_rules_error", lambda rules: None)
+    monkeypatch.setattr("registry.features.acl.http.common.unclear_rules_error", lambda *_: None)
     await allowed(ours.http, MASTER_TOKEN)  # writes the keys
     await put(ours, "acl/policy", {"Name": "keys", "Rules": 'key_prefix "" { policy = "write" }'})
     node = {"TemplateName": "builtin/node", "TemplateVariables": {"Name": "n1"}}

@@ -10,7 +10,8 @@ Rule texts come from the network, so time and memory are linear in the length of
 
 import re
 from collections.abc import Iterator
-from typing import Any, NamedTuple, NoReturn
+from functools import partial
+from typing import Any, NoReturn
 
 from registry.characters import SPACES, TextPattern, literal
 from registry.errors import HclError, InvalidText
@@ -38,25 +39,23 @@ def without_surrogates(value: Any) -> Any:
     return value
 
 
-class _Token(NamedTuple):
-    kind: str  # "word", "string", "number", "{", "}", "[", "]", "=", ":", ",", "end"
-    text: str
-    line: int
-    column: int
+_Token = re.Match[str]
 
-
+#: Each match is one token with the white space before it. The group's name is the token's kind.
 _TOKENS = TextPattern(
     r"""
-      (?P<skip>   [ \t\r\n]+ | \#[^\n]* | //[^\n]* | /\*.*?\*/ )
-    | (?P<heredoc> <<(?P<dash>-?)(?P<tag>[^\W\d]\w*)[ \t\r]*\n
-                   (?P<content>.*?)^[ \t]*(?P=tag)(?=[\s,\]}]|\Z) )
-    | (?P<string> "(?> \$\{ (?> (?!\$\{) [^}\n] )*+ \} | \\. | [^"\\\n] )*+" )
+    [ \t\r\n]*+ (?:
+      (?P<string> "(?> [^"\\\n$]+ | \$\{ (?> (?!\$\{) [^}\n] )*+ \} | \\. | \$ )*+" )
+    | (?P<mark>   [{}\[\]=:,] )
+    | (?P<word>   [^\W\d][\w.\-]* )
     | (?P<number> -?(?: 0[xX][0-9a-fA-F]+ | (?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)? )
                   (?![\w.]) )
-    | (?P<word>   [^\W\d][\w.\-]* )
-    | (?P<mark>   [{}\[\]=:,] )
+    | (?P<comment> \#[^\n]* | //[^\n]* | /\*.*?\*/ )
+    | (?P<heredoc> <<(?P<dash>-?)(?P<tag>[^\W\d]\w*)[ \t\r]*\n
+                   (?P<content>.*?)^[ \t]*(?P=tag)(?=[\s,\]}]|\Z) )
     | (?P<wrong>  . )
-    """,
+    | (?P<end>    \Z )
+    )""",
     re.VERBOSE | re.DOTALL | re.MULTILINE,
 )
 
@@ -69,6 +68,8 @@ _LONE_RETURN = re.compile(r"\r[ \t]*+\S")
 _BREAKS = "\n\v\f\r\x1c\x1d\x1e\x85\u2028\u2029"
 _LINE = re.compile(f"[^{_BREAKS}]*+(?:\r\n|[{_BREAKS}])|[^{_BREAKS}]+")
 _SIMPLE_ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"}
+_NOTHING = next(_TOKENS.for_text("").finditer(""))  # stands before the first token
+_KEYS = ("word", "string")
 _WORDS = {"true": True, "false": False, "null": None}
 _DESCRIPTIONS = {
     "end": "the end of the file",
@@ -95,9 +96,15 @@ class HclReader:
         self.replaced: list[tuple[str, int]] = []
         self._finds_lines = finds_lines
         self._joins_lists = joins_lists
-        self._tokens = self._scan(text)
-        self._ahead = next(self._tokens)
-        self._is_json = self._ahead.kind == "{"
+        self._text = text
+        self._tokens = _TOKENS.for_text(text).finditer(text)
+        #: The next token, and its kind. The kind of a mark, such as "{", is the mark itself.
+        self._ahead: _Token = _NOTHING
+        self._kind = ""
+        self._line = 1
+        self._counted = 0  # the position up to which `_line` has counted the line breaks
+        self._next()
+        self._is_json = self._kind == "{"
 
     def read(self) -> dict[str, Any]:
         body: dict[str, Any] = self._value("", 0) if self._is_json else self._body("end", "", 0)
@@ -106,128 +113,138 @@ class HclReader:
 
     def _body(self, closing: str, path: str, depth: int) -> dict[str, Any]:
         body: dict[str, Any] = {}
-        while self._ahead.kind != closing:
-            first = self._ahead
-            if first.kind not in ("word", "string"):
-                self._fail(f"expected a key, found {_render(first)}", first)
-            key, *labels = self._keys()
+        while self._kind != closing:
+            if self._kind not in _KEYS:
+                self._fail(f"expected a key, found {_render(self._ahead)}", self._ahead)
+            line = self._line_ahead() if self._finds_lines else 0
+            key = self._key()
+            labels = []
+            while self._kind in _KEYS:
+                labels.append(self._key())
             blocks = body.get(key)
-            member = f"{path}.{key}" if path else key
-            self.lines.setdefault(member.casefold(), first.line)
-            if isinstance(blocks, list) and blocks:
-                member += f"[{len(blocks)}]"
-                self.lines[member.casefold()] = first.line
-            member = ".".join((member, *labels))
-            if self._ahead.kind in ("=", ":") and not labels:
+            member = self._note_key(path, key, labels, blocks, line) if line else ""
+            if self._kind in ("=", ":") and not labels:
                 self._next()
-            elif self._ahead.kind != "{":
-                self._fail(f"expected {'a block' if labels else '= or a block'} after {key}")
+            elif self._kind != "{":
+                expected = "a block" if labels else "= or a block"
+                self._fail(f"expected {expected} after {key}", self._ahead)
             value = self._value(member, depth + len(labels))
-            for label in reversed(labels):
-                value = {label: value}
+            while labels:
+                value = {labels.pop(): value}
             # A repeated object, with or without "=", is appended to a list. With `joins_lists`,
             # repeated lists are joined. Any other repeated key replaces the earlier value.
-            repeats = isinstance(value, dict) or (self._joins_lists and isinstance(value, list))
-            if isinstance(value, dict):
+            if repeats := type(value) is dict:
                 value = [value]
-            if self._finds_lines and key in body and (self._is_json or not repeats):
-                self.replaced.append((f"{path}.{key}" if path else key, first.line))
-            if repeats and isinstance(blocks, list):
+            else:
+                repeats = self._joins_lists and type(value) is list
+            if line and key in body and (self._is_json or not repeats):
+                self.replaced.append((f"{path}.{key}" if path else key, line))
+            if repeats and type(blocks) is list:
                 blocks.extend(value)
             else:
                 body[key] = value
-            if self._ahead.kind == ",":
+            if self._kind == ",":
                 self._next()
         return body
 
-    def _keys(self) -> list[str]:
-        keys = []
-        while self._ahead.kind in ("word", "string"):
-            token = self._next()
-            keys.append(self._unquoted(token) if token.kind == "string" else token.text)
-        return keys
+    def _note_key(self, path: str, key: str, labels: list[str], blocks: Any, line: int) -> str:
+        """Add a key to `lines`, and return the path of its value. `blocks` is its earlier value."""
+        member = f"{path}.{key}" if path else key
+        self.lines.setdefault(member.casefold(), line)
+        if isinstance(blocks, list) and blocks:
+            member += f"[{len(blocks)}]"
+            self.lines[member.casefold()] = line
+        return ".".join((member, *labels))
+
+    def _key(self) -> str:
+        return self._next()["word"] if self._kind == "word" else self._unquoted(self._next())
 
     def _value(self, path: str, depth: int) -> Any:
+        kind = self._kind
         token = self._next()
-        if not self._finds_lines:
-            # Track key paths only if line numbers are wanted, because each member would copy its
-            # path, which may be long.
-            path = ""
         if depth > DEPTH_MAX:
             self._fail("nested too deeply", token)
-        if token.kind == "{":
-            body = self._body("}", path, depth + 1)
-            self._expect("}")
-            return body
-        if token.kind == "[":
-            return self._list(path, depth + 1)
-        if token.kind == "string":
+        if kind == "string":
             return self._unquoted(token)
-        if token.kind == "heredoc":
-            return token.text
-        if token.kind == "number":
-            return _number(token.text)
-        if token.kind == "word" and token.text in _WORDS:
-            return _WORDS[token.text]
+        if kind == "{":
+            body = self._body("}", path, depth + 1)
+            self._next()
+            return body
+        if kind == "[":
+            return self._list(path, depth + 1)
+        if kind == "heredoc":
+            return _dedent(token["content"]) if token["dash"] else token["content"]
+        if kind == "number":
+            return _number(token[kind])
+        if kind == "word" and token[kind] in _WORDS:
+            return _WORDS[token[kind]]
         self._fail(f"expected a value, found {_render(token)}", token)
 
     def _list(self, path: str, depth: int) -> list[Any]:
         items: list[Any] = []
-        while self._ahead.kind != "]":
-            member = f"{path}[{len(items)}]"
-            self.lines[member.casefold()] = self._ahead.line
+        member = ""
+        while self._kind != "]":
+            if self._finds_lines:
+                member = f"{path}[{len(items)}]"
+                self.lines[member.casefold()] = self._line_ahead()
             items.append(self._value(member, depth))
-            if self._ahead.kind == ",":
+            if self._kind == ",":
                 self._next()
-            elif self._ahead.kind != "]":
-                self._fail(f"expected , or ] in a list, found {_render(self._ahead)}")
-        self._expect("]")
+            elif self._kind != "]":
+                self._fail(f"expected , or ] in a list, found {_render(self._ahead)}", self._ahead)
+        self._next()
         return items
 
     def _unquoted(self, token: _Token) -> str:
-        def replace(match: re.Match[str]) -> str:
-            code = match.group(1) or match.group(2) or match.group(3)
-            if code or match.group(4):
-                number = int(code, 16) if code else int(match.group(4), 8)
-                if number > 0x10FFFF:
-                    self._fail("an escape beyond the last character", token)
-                return chr(number)
-            return _SIMPLE_ESCAPES.get(match.group(5), match.group(5))
+        text = token["string"][1:-1]
+        if "\\" in text:
+            text = _ESCAPES.sub(partial(self._unescaped, token), text)
+        return text if text.isascii() else without_surrogates(text)
 
-        return str(without_surrogates(_ESCAPES.sub(replace, token.text[1:-1])))
+    def _unescaped(self, token: _Token, escape: re.Match[str]) -> str:
+        code = escape[1] or escape[2] or escape[3]
+        if code or escape[4]:
+            number = int(code, 16) if code else int(escape[4], 8)
+            if number > 0x10FFFF:
+                self._fail("an escape beyond the last character", token)
+            return chr(number)
+        return _SIMPLE_ESCAPES.get(escape[5], escape[5])
 
     def _expect(self, kind: str) -> None:
+        is_expected = self._kind == kind
         token = self._next()
-        if token.kind != kind:
+        if not is_expected:
             self._fail(f"expected {kind}, found {_render(token)}", token)
 
     def _next(self) -> _Token:
-        # At the end of the input, the "end" token is returned again and again.
-        token, self._ahead = self._ahead, next(self._tokens, self._ahead)
-        return token
+        """Take the next token. At the end of the input, "end" is returned again and again."""
+        taken = self._ahead
+        for token in self._tokens:
+            kind = token.lastgroup or ""
+            if kind == "mark":
+                kind = token[kind]
+            elif kind == "comment":
+                continue
+            elif kind == "wrong":
+                self._fail(f"unexpected {literal(token[kind])}", token)
+            self._ahead = token
+            self._kind = kind
+            break
+        return taken
 
-    def _scan(self, text: str) -> Iterator[_Token]:
-        line = 1
-        line_start = 0
-        for match in _TOKENS.for_text(text).finditer(text):
-            kind = str(match.lastgroup)
-            found = match.group()
-            column = match.start() - line_start + 1
-            if kind == "wrong":
-                self._fail(f"unexpected {literal(found)}", _Token(kind, found, line, column))
-            if kind == "heredoc":
-                content = match["content"]
-                yield _Token(kind, _dedent(content) if match["dash"] else content, line, column)
-            elif kind != "skip":
-                yield _Token(found if kind == "mark" else kind, found, line, column)
-            if "\n" in found:
-                line = line + found.count("\n")
-                line_start = match.start() + found.rindex("\n") + 1
-        yield _Token("end", "", line, len(text) - line_start + 1)
+    def _line_ahead(self) -> int:
+        position = _start(self._ahead)
+        self._line += self._text.count("\n", self._counted, position)
+        self._counted = position
+        return self._line
 
-    def _fail(self, reason: str, token: _Token | None = None) -> NoReturn:
-        at = token or self._ahead
-        raise HclError(reason, at.line, at.column)
+    def _fail(self, reason: str, token: _Token) -> NoReturn:
+        at = _start(token)
+        raise HclError(reason, line_at(self._text, at), at - self._text.rfind("\n", 0, at))
+
+
+def _start(token: _Token) -> int:
+    return token.start(token.lastgroup or 0)
 
 
 def validate_clear(text: str) -> None:
@@ -239,14 +256,14 @@ def validate_clear(text: str) -> None:
         return
     is_json = text.lstrip().startswith("{")
     for match in _TOKENS.for_text(text).finditer(text):
-        if match.lastgroup == "string":
+        if match["string"]:
             escapes = (each for each in _ANY_ESCAPE.finditer(match[0]) if each[1])
             if unknown := next((it for it in escapes if not (is_json and it[1] == "/")), None):
                 reason = r"this backslash begins no escape; write a backslash in a string as \\"
                 raise InvalidText(reason, line_at(text, match.start() + unknown.start()))
-        elif match[0].startswith(("#", "//")) and _LONE_RETURN.search(match[0]):
+        elif (said := match["comment"]) and not said.startswith("/*") and _LONE_RETURN.search(said):
             reason = "this comment hides the next lines, because they end in CR; save them with LF"
-            raise InvalidText(reason, line_at(text, match.start()))
+            raise InvalidText(reason, line_at(text, _start(match)))
 
 
 def quote_hcl(text: str) -> str:
@@ -263,10 +280,10 @@ def top_level_parts(text: str) -> Iterator[tuple[list[str], str]]:
     words: list[str] = []
     depth = 0
     for match in _TOKENS.for_text(text).finditer(text):
-        found = match.group()
-        if match.lastgroup == "skip":
-            comments += [found.rstrip()] if found.strip() else []
-        elif words or found != ",":
+        found = match[match.lastgroup or 0]
+        if match["comment"]:
+            comments.append(found.rstrip())
+        elif found and (words or found != ","):
             depth += (found in ("{", "[")) - (found in ("}", "]"))
             is_last = found in ("}", "]") or words[-1:] in (["="], [":"])
             words.append(found)
@@ -299,4 +316,4 @@ def _number(text: str) -> int | float:
 
 def _render(token: _Token) -> str:
     """Describe a token for an error. A value is not shown, because it may be a secret."""
-    return _DESCRIPTIONS.get(token.kind) or literal(token.text)
+    return _DESCRIPTIONS.get(token.lastgroup or "") or literal(token["mark"])

@@ -3,9 +3,11 @@
 import itertools
 import random
 import time
+from unittest.mock import Mock
 
 import pytest
 
+from registry.acl import rules as acl_rules
 from registry.acl.legacy import translate_rules
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.rules import RULES_LENGTH_MAX, AclRule, parse_rules, rules_error
@@ -145,3 +147,18 @@ def test_write_is_withheld_for_other_spellings(rules: str, name: str, allowed: b
     assert permissions.allows("service", name, "write") is allowed
     assert permissions.allows("service", name, "read")
     assert permissions.allows("key", name, "write")
+
+
+def test_the_write_and_the_use_of_a_policy_check_each_rule_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(acl_rules, "_level", level := Mock(wraps=acl_rules._level))
+    text = "\n".join(f'key "once/{at}" {{ policy = "read" }}' for at in range(20))
+    assert acl_rules.unclear_rules_error(text, "once") is None
+    assert rules_error(text, "once") is None
+    assert len(parse_rules(text, "once", legacy=False)) == level.call_count == 20
+
+
+def test_each_caller_gets_a_document_of_its_own() -> None:
+    acl_rules.read_document('acl = "read"').clear()
+    assert acl_rules.read_document('acl = "read"') == {"acl": "read"}

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Final, override
 
 from registry.acl.rules import unclear_rules_error
@@ -81,16 +81,21 @@ async def respond_with_one[V, T](
     return read_response(query, meta, show(meta.value))
 
 
+#: Rules of this many characters are parsed in about a millisecond, so they need no thread.
+_SHORT_RULES: Final = 4096
+
 UNKNOWN_WORD: Final = ErrorResponse(400, "Invalid ACL rules: …")
 
 
-async def new_rules(request: ApiRequest, rules: str) -> str:
+async def new_rules(request: ApiRequest, rules: str, policy: str = "") -> str:
     """Return the rules to store. Raises `HttpError` 400 if a part would be ignored or misread.
 
     The state accepts such rules, so that stored policies and old logs still load.
     """
     rules = rules.removeprefix("\N{BYTE ORDER MARK}")  # from a file that a client has read
-    may_write = (await request.caller.permissions()).allows("acl", "", "write")
-    if may_write and (error := await asyncio.to_thread(unclear_rules_error, rules)):
+    if not (await request.caller.permissions()).allows("acl", "", "write"):
+        return rules
+    check = partial(unclear_rules_error, rules, policy)
+    if error := check() if len(rules) <= _SHORT_RULES else await asyncio.to_thread(check):
         raise UNKNOWN_WORD.error(error)
     return rules

@@ -88,8 +88,7 @@ async def explain(request: ApiRequest) -> ExplanationObject:
         grant = None if accessor or given is None else Grant("")
 
     try:
-        # Bypass the parser's cache, so that a caller's rules cannot evict stored policies.
-        parse = partial(parse_rules.__wrapped__, given, GIVEN_POLICY)
+        parse = partial(parse_rules, given or "", GIVEN_POLICY, is_kept=False)
         added = await asyncio.get_running_loop().run_in_executor(_parser, parse) if given else ()
     except InvalidRules as error:
         raise _INVALID.error(error) from error

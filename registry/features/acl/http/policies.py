@@ -87,7 +87,8 @@ async def set_policy(request: ApiRequest) -> PolicyObject:
     if given.get("id", "") not in ("", policy_id):
         raise _OTHER_ID.error("Policy") if policy_id else _ID_GIVEN.error()
     policy = msgspec.convert({**given, "id": policy_id}, Policy)
-    policy = msgspec.structs.replace(policy, rules=await new_rules(request, policy.rules))
+    rules = await new_rules(request, policy.rules, policy.name)
+    policy = msgspec.structs.replace(policy, rules=rules)
     return policy_object(await write(request, SetPolicy(policy=policy)))
 
 
