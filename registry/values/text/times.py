@@ -14,6 +14,8 @@ NO_TIME: Final = "0001-01-01T00:00:00Z"
 #: The last millisecond of the year 9999.
 _LAST_MS: Final = 253_402_300_799_999
 
+_EPOCH: Final = datetime(1970, 1, 1)
+
 #: Go's binary form: version, seconds since the year 1, nanoseconds, zone in minutes.
 _BINARY: Final = struct.Struct(">BqIh")
 _UTC_ZONE: Final = -1
@@ -32,14 +34,14 @@ def time_text(time_ms: int, zone_s: int = 0, rest_ns: int = 0, *, digits_min: in
     if time_ms <= 0:
         return NO_TIME
     seconds, ms = divmod(min(time_ms, _LAST_MS - zone_s * 1000), 1000)
-    text = (_epoch_in(zone_s) + timedelta(seconds=seconds + zone_s)).isoformat()
-    digits = f"{ms:03}{rest_ns:06}".rstrip("0").ljust(digits_min, "0")
-    return f"{text[:19]}{digits and '.'}{digits}{text[19:] if zone_s else 'Z'}"
+    text = (_EPOCH + timedelta(0, seconds + zone_s)).isoformat()
+    digits = f"{ms * 1_000_000 + rest_ns:09}".rstrip("0").ljust(digits_min, "0")
+    return f"{text}{digits and '.'}{digits}{_zone_text(zone_s) if zone_s else 'Z'}"
 
 
 @lru_cache(64)
-def _epoch_in(zone_s: int) -> datetime:
-    return datetime(1970, 1, 1, tzinfo=timezone(timedelta(seconds=zone_s)))
+def _zone_text(zone_s: int) -> str:
+    return _EPOCH.replace(tzinfo=timezone(timedelta(seconds=zone_s))).isoformat()[19:]
 
 
 def pack_go_time(seconds: int, nanoseconds: int, zone_s: int = 0) -> bytes:

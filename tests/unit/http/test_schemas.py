@@ -89,6 +89,20 @@ def test_a_derived_object_has_the_fields_of_its_record_in_their_order() -> None:
     assert shown == b'{"Name":"a","Port":1,"Bytes":5,"ModifyIndex":7}'
 
 
+def test_an_object_is_built_with_its_own_fields_after_its_base_was_built() -> None:
+    class Base(ApiObject, frozen=True):
+        name: str
+
+    sample = Sample("a", Port(1))
+    assert Base.of(sample) == Base("a")
+
+    class Wider(Base, frozen=True):
+        source: str | None
+
+    assert Wider.of(sample, source=None) == Wider("a", None)
+    assert Wider.of(sample, source="s", name="b") == Wider("b", "s")
+
+
 @pytest.mark.parametrize(
     ("kind", "shown", "differences"),
     [
