@@ -32,7 +32,7 @@ class Table[T: msgspec.Struct]:
     def __init__(self, name: str, record: type[T], snapshot_type: str = "") -> None:
         self.snapshot_type = snapshot_type
         self.prefix = STATE + encode_parts(name)
-        self._encode = msgspec.msgpack.Encoder().encode
+        self.encode: Callable[[T], bytes] = msgspec.msgpack.Encoder().encode
         self._record = record
 
     @cached_property
@@ -50,7 +50,7 @@ class Table[T: msgspec.Struct]:
         return None if raw is None else self.decode(raw)
 
     def put(self, writer: Overlay, record: T, *parts: str) -> None:
-        writer.put(self.key(*parts), self._encode(record))
+        writer.put(self.key(*parts), self.encode(record))
 
     def delete(self, writer: Overlay, *parts: str) -> None:
         writer.delete(self.key(*parts))

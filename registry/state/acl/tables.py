@@ -185,7 +185,7 @@ class NamedTable[Named: Policy | AclRole](Table[Named]):
     def remembering(self, reader: Reader) -> Callable[[tuple[AclLink, ...]], tuple[AclLink, ...]]:
         """Return `current` for this reader, with a memory of the links that it has read."""
         one = lru_cache(_REMEMBERED_MAX)(lambda link: self.current(reader, (link,)))
-        return lambda links: tuple(dict.fromkeys(chain.from_iterable(map(one, links))))
+        return lambda links: links and tuple(dict.fromkeys(chain.from_iterable(map(one, links))))
 
     def save(self, tx: Transaction, record: Named) -> Named:
         known = self._take(tx, record.id)

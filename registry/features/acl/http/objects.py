@@ -1,7 +1,7 @@
 """Tokens, policies and roles as the API shows them. Empty lists are left out."""
 
 import hashlib
-from typing import Any
+from typing import Final
 
 from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
@@ -24,6 +24,8 @@ from registry.values.acl import (
     Token,
 )
 from registry.values.text.times import time_text
+
+_NO_DETAILS: Final = TimeDetails()
 
 
 @derived_from(AclLink)
@@ -132,20 +134,33 @@ def listed_policy_object(policy: Policy) -> ListedPolicyObject:
 
 
 def role_object(role: AclRole) -> RoleObject:
-    return RoleObject.of(role, **_holder_fields(role))
+    return RoleObject.of(
+        role,
+        policies=_links(role.policies),
+        service_identities=_service_identities(role),
+        node_identities=_node_identities(role),
+        templated_policies=_templated_policies(role),
+        hash=_hash(role),
+    )
 
 
 def token_object(token: Token) -> TokenObject:
-    details = token.time_details or TimeDetails()
-    expires = time_text(token.expires_ms, token.expires_zone_s, details.expires_rest_ns)
+    details = token.time_details or _NO_DETAILS
+    expires = token.expires_ms and time_text(
+        token.expires_ms, token.expires_zone_s, details.expires_rest_ns
+    )
     return TokenObject.of(
         token,
+        policies=_links(token.policies),
+        roles=_links(token.roles),
+        service_identities=_service_identities(token),
+        node_identities=_node_identities(token),
+        templated_policies=_templated_policies(token),
         # Hash without the secret, or a reader could use the hash to test guesses of the secret.
-        **_holder_fields(replace(token, secret_id="")),
+        hash=_hash(replace(token, secret_id="")),
         name=token.name or UNSET,
-        roles=list(map(AclLinkObject.of, token.roles)) or UNSET,
         auth_method=token.auth_method or UNSET,
-        expires_ms=expires if token.expires_ms else UNSET,
+        expires_ms=expires or UNSET,
         created_ms=time_text(token.created_ms, details.created_zone_s, details.created_rest_ns),
         rules=token.rules or UNSET,
         legacy=UNSET,
@@ -179,26 +194,30 @@ def variables_object(variables: TemplateVariables | None) -> TemplateVariablesOb
     return UNSET if variables is None else TemplateVariablesObject(variables.name, variables.name)
 
 
-def _holder_fields(holder: Token | AclRole) -> dict[str, Any]:
-    services = [
+def _links(links: tuple[AclLink, ...]) -> list[AclLinkObject] | UnsetType:
+    return [AclLinkObject.of(each) for each in links] or UNSET
+
+
+def _service_identities(holder: Token | AclRole) -> list[ServiceIdentityObject] | UnsetType:
+    return [
         ServiceIdentityObject.of(each, datacenters=each.datacenters or UNSET)
         for each in holder.service_identities
-    ]
-    templated = [
+    ] or UNSET
+
+
+def _node_identities(holder: Token | AclRole) -> list[NodeIdentityObject] | UnsetType:
+    return [NodeIdentityObject.of(each) for each in holder.node_identities] or UNSET
+
+
+def _templated_policies(holder: Token | AclRole) -> list[TemplatedPolicyObject] | UnsetType:
+    return [
         TemplatedPolicyObject.of(
             each,
             template_variables=variables_object(each.template_variables),
             datacenters=each.datacenters or UNSET,
         )
         for each in holder.templated_policies
-    ]
-    return {
-        "policies": list(map(AclLinkObject.of, holder.policies)) or UNSET,
-        "service_identities": services or UNSET,
-        "node_identities": list(map(NodeIdentityObject.of, holder.node_identities)) or UNSET,
-        "templated_policies": templated or UNSET,
-        "hash": _hash(holder),
-    }
+    ] or UNSET
 
 
 def _hash(record: Token | Policy | AclRole) -> bytes:

@@ -111,5 +111,5 @@ class ListLegacyTokens(
 
     @override
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        yield from ordered_by_secret(reader, filter(legacy_type_of, TOKENS.scan(reader)))
+        yield from ordered_by_secret(filter(legacy_type_of, TOKENS.scan(reader)))
         return acl_index(reader)

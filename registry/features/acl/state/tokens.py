@@ -409,43 +409,41 @@ class ListTokens(
 
     @override
     def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        ordered = ordered_by_secret(reader, self._matching(reader))
-        yield from each_with_current_links(reader, ordered)
+        yield from ordered_by_secret(self._matching(reader))
         return acl_index(reader)
 
     @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Token, None, int]:
         if permissions.allows("acl", "", "write"):
             return (yield from self.rows(reader))
-        linked = each_with_current_links(reader, self._matching(reader))
-        yield from (_shown(permissions, token) for token in linked)
+        yield from (replace(token, secret_id=HIDDEN) for token in self._matching(reader))
         return acl_index(reader)
 
     def _matching(self, reader: Reader) -> Iterator[Token]:
-        tokens = (each for each in TOKENS.scan(reader) if not each.is_expired(self.at_ms))
-        if not (self.policy or self.role or self.auth_method or self.service):
-            return tokens
-        return (
-            token
-            for token in each_with_current_links(reader, tokens)
-            if fold(self.policy) in ("", *(link.id for link in token.policies))
-            and fold(self.role) in ("", *(link.id for link in token.roles))
-            and fold(self.auth_method) in ("", fold(token.auth_method))
-            and self.service in ("", *_service_names(token))
-        )
+        """Yield the tokens to list, with their current links."""
+        stored = (each for each in TOKENS.scan(reader) if not each.is_expired(self.at_ms))
+        tokens = each_with_current_links(reader, stored)
+        if policy := fold(self.policy):
+            tokens = (it for it in tokens if any(link.id == policy for link in it.policies))
+        if role := fold(self.role):
+            tokens = (it for it in tokens if any(link.id == role for link in it.roles))
+        if method := fold(self.auth_method):
+            tokens = (it for it in tokens if fold(it.auth_method) == method)
+        if self.service:
+            tokens = (it for it in tokens if self.service in _service_names(it))
+        return tokens
 
 
-def ordered_by_secret(reader: Reader, tokens: Iterable[Token]) -> Iterator[Token]:
-    """Yield the stored records of `tokens`, sorted by secret.
+def ordered_by_secret(tokens: Iterable[Token]) -> Iterator[Token]:
+    """Yield the tokens, sorted by secret. They wait encoded, in a fraction of their memory.
 
     A heap spreads the work over the rows, whereas `sorted` would cause one long pause.
     """
-    heap: list[tuple[str, str]] = []
+    heap: list[tuple[str, bytes]] = []
     for token in tokens:
-        heappush(heap, (token.secret_id, token.accessor_id))
+        heappush(heap, (token.secret_id, TOKENS.encode(token)))
     while heap:
-        if found := find_token(reader, heappop(heap)[1]):
-            yield found
+        yield TOKENS.decode(heappop(heap)[1])
 
 
 def _service_names(token: Token) -> list[str]:
