@@ -13,7 +13,6 @@ from registry.state.acl.declarations import (
 )
 from registry.state.base import CachePolicy, Listing, Rows
 from registry.state.kv import ENTRIES, KvPair, decode_entry, list_entries, prefix_index, table_index
-from registry.state.tables import rows_under
 from registry.state.topics import Topic, kv_prefix_topic
 from registry.storage.store import Reader, prefix_stop
 
@@ -42,14 +41,6 @@ def _shown_index(
     """
     may_hide_all = not sees_any and permissions.hides_some("key", prefix)
     return table_index(reader) if may_hide_all else prefix_index(reader, prefix, highest)
-
-
-def _rows_after(reader: Reader, prefix: bytes, folder: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (key, encoded entry) for the keys under `prefix` that sort after all of `folder`."""
-    start = prefix_stop(ENTRIES + folder)
-    assert start is not None
-    for stored, raw in reader.scan(start, prefix_stop(ENTRIES + prefix)):
-        yield stored[len(ENTRIES) :], raw
 
 
 class KvList(Listing[KvPair], tag="kv-list", frozen=True, kw_only=True):
@@ -170,16 +161,17 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
         highest = 0
         repeats = 0
         reads_all = permissions.allows_all("key", "read", self.prefix)
-        rows = rows_under(reader, ENTRIES, self.prefix)
+        stop = prefix_stop(ENTRIES + self.prefix)
+        rows = reader.scan(ENTRIES + self.prefix, stop)
         while row := next(rows, None):
-            key, raw = row
+            key = _without_table(row[0])
             if needs_entries and (known := known_highest()) is not None:
                 highest = known
                 needs_entries = False
             if reads_all and not (needs_entries or self.separator):
                 # Nothing is left to check or decode, so run no Python code for each key.
-                rest = reader.scan(ENTRIES + key, prefix_stop(ENTRIES + self.prefix))
-                yield from map(_without_table, map(itemgetter(0), rest))
+                yield key
+                yield from map(_without_table, map(itemgetter(0), rows))
                 break
             name = self._cut(key) if self.separator else key
             if (reads_all or permissions.allows("key", key, "read")) and name != last:
@@ -187,11 +179,13 @@ class KvKeys(Listing[bytes], tag="kv-keys", frozen=True, kw_only=True):
                 last = name
                 repeats = 0
             if needs_entries:
-                highest = max(highest, _decode_entry_index(raw).modify_index)
+                highest = max(highest, _decode_entry_index(row[1]).modify_index)
             elif name == last != key:
                 repeats += 1
-                if repeats == _SKIP_AFTER and not permissions.hides_some("key", name):
-                    rows = _rows_after(reader, self.prefix, name)
+                if repeats == _SKIP_AFTER and (
+                    reads_all or not permissions.hides_some("key", name)
+                ):
+                    rows = reader.scan(prefix_stop(ENTRIES + name) or b"", stop)
         return _shown_index(
             permissions, reader, self.prefix, highest, reads_all or last is not None
         )

@@ -19,12 +19,12 @@ catalog.
 """
 
 import uuid
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final, override
 
 import msgspec
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.enums import is_one_of
 from registry.state import kv
 from registry.state.acl.declarations import (
@@ -33,7 +33,7 @@ from registry.state.acl.declarations import (
     rows_where,
     validate_stored,
 )
-from registry.state.base import Command, Query, Refused, Transaction, max_index
+from registry.state.base import Command, Listing, Query, Refused, Transaction, max_index
 from registry.state.catalog.permissions import (
     validate_on_node,
 )
@@ -176,6 +176,16 @@ def _mark_changed(tx: Transaction, key: str, session: Session) -> None:
 
 def _may_read(permissions: Permissions, session: Session) -> bool:
     return permissions.allows("session", session.node, "read")
+
+
+def _readable(
+    permissions: Permissions, reader: Reader, sessions: Iterable[Session]
+) -> Generator[Session, None, int]:
+    """Yield the sessions that the token may read, and return the index of their listing."""
+    if permissions is not ALL_PERMISSIONS:
+        sessions = (each for each in sessions if _may_read(permissions, each))
+    yield from sessions
+    return max_index(reader, _INDEX)
 
 
 def _writes_session(
@@ -327,7 +337,7 @@ class SessionInfo(Query[list[Session] | Refused], tag="session-info", frozen=Tru
         return () if loose_uuid_error(self.id) else (_session_topic(_normalized_id(self.id)),)
 
 
-class SessionList(Query[list[Session]], tag="session-list", frozen=True, kw_only=True):
+class SessionList(Listing[Session], tag="session-list", frozen=True, kw_only=True):
     """All sessions, in the order of their ids."""
 
     waits_for = (table_topic("sessions"),)
@@ -337,11 +347,11 @@ class SessionList(Query[list[Session]], tag="session-list", frozen=True, kw_only
     visible = rows_where(_may_read)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
-        return max_index(reader, _INDEX), self.visible(permissions, SESSIONS.scan(reader))
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Session, None, int]:
+        return _readable(permissions, reader, SESSIONS.scan(reader))
 
 
-class SessionsOfNode(Query[list[Session]], tag="session-node", frozen=True, kw_only=True):
+class SessionsOfNode(Listing[Session], tag="session-node", frozen=True, kw_only=True):
     """The sessions of one node, in the order of their ids."""
 
     node: str
@@ -356,9 +366,8 @@ class SessionsOfNode(Query[list[Session]], tag="session-node", frozen=True, kw_o
         return is_empty and hides_name(permissions, "session", self.node)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Session]]:
-        found = sessions_of_node(reader, self.node)
-        return max_index(reader, _INDEX), self.visible(permissions, found)
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Session, None, int]:
+        return _readable(permissions, reader, sessions_of_node(reader, self.node))
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:

@@ -5,9 +5,8 @@ helps to find. Then no entry has to be decoded, and with a separator, one key of
 enough. This module stores nothing.
 """
 
-from contextlib import suppress
 from functools import partial
-from typing import Any, override
+from typing import Any, Final, override
 
 from registry.acl.permissions import Permissions
 from registry.server.long_reads import FirstSlice, TakesLong, answer_listing
@@ -15,6 +14,9 @@ from registry.server.reading.query_cache import QueryCache
 from registry.state.key_listings import KvKeys
 from registry.state.kv import last_change_index
 from registry.state.machine import StateMachine
+
+#: Each listing looks at this many of the latest changes. Only a long listing looks at all of them.
+_GLANCE_KEYS: Final = 16
 
 
 class FolderListings(QueryCache):
@@ -28,30 +30,36 @@ class FolderListings(QueryCache):
 
     @override
     def covers(self, query: KvKeys, permissions: Permissions) -> bool:
-        return bool(query.prefix)
+        # Do not search for a hidden prefix: the timing would let a client guess its keys.
+        return bool(query.prefix) and not permissions.hides_all("key", query.prefix)
 
     @override
     async def find(self, query: KvKeys, permissions: Permissions) -> tuple[int, Any]:
-        highest: int | None = None
+        highest = self._highest_index(query.prefix, _GLANCE_KEYS)
 
         def find_highest() -> None:
             nonlocal highest
-            with suppress(TakesLong):
-                highest = self._highest_index(query.prefix)
+            if highest is None:
+                highest = self._highest_index(query.prefix, None)
 
         rows = partial(query.rows_as, permissions, known_highest=lambda: highest)
         return await answer_listing(
             self._machine, KvKeys, rows, takes_pages=True, if_long=find_highest
         )
 
-    def _highest_index(self, prefix: bytes) -> int | None:
-        """The index of the last change below the prefix, or None. Raises `TakesLong`."""
+    def _highest_index(self, prefix: bytes, keys_max: int | None) -> int | None:
+        """The index of the last change below the prefix, or None if the latest keys lack it."""
         self._reader.begin()
         recent = self._machine.recent
         highest = 0
-        for key, batch_index in self._reader.through(recent.latest_keys()):
-            if highest >= batch_index:
-                break
-            if key.startswith(prefix):
-                highest = max(highest, last_change_index(self._reader, key))
+        try:
+            for count, (key, batch_index) in enumerate(self._reader.through(recent.latest_keys())):
+                if highest >= batch_index:
+                    break
+                if count == keys_max:
+                    return None
+                if key.startswith(prefix):
+                    highest = max(highest, last_change_index(self._reader, key))
+        except TakesLong:
+            return None
         return highest if highest >= recent.keys_since else None

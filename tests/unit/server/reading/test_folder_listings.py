@@ -93,3 +93,16 @@ async def test_names_are_checked_only_if_needed_and_no_entry_is_decoded(
         found = await long_listing(replica, KvKeys(prefix=b"a/"), FilteringPermissions(permissions))
     assert found == (replica.index, names)
     assert allows.call_count == checks
+
+
+async def test_a_short_listing_decodes_no_entry_after_a_recent_change() -> None:
+    replica = Replica()
+    replica.apply_all([KvSet(key=b"a/%d" % n) for n in range(100)])
+    replica.apply_all([KvSet(key=b"a/new")])
+    query = KvKeys(prefix=b"a/")
+    expected = query.run(replica.machine.reader)
+    with (
+        patch.object(key_listings, "_decode_entry_index", side_effect=AssertionError),
+        patch.object(long_reads, "FIRST_SLICE_S", 1000.0),
+    ):
+        assert await FolderListings(replica.machine).find(query, ALL_PERMISSIONS) == expected
