@@ -104,10 +104,10 @@ class SelfChecks:
         found = (await self.of_all(AllFindingsCall())).found
         counts = Counter({(SERVERS, "unknown"): 0})  # so that the gauge exists without findings
         counts.update((each.check, each.severity) for each in found if each.severity != "note")
-        metrics = self._agent().metrics
-        metrics.drop_gauge("findings")
-        for (check, severity), count in counts.items():
-            metrics.gauge("findings", count, check=check, severity=severity)
+        self._agent().metrics.replace_gauge(
+            "findings",
+            {(("check", it[0]), ("severity", it[1])): count for it, count in counts.items()},
+        )
 
     async def _ask_all[T](
         self, call: Call[T], here: Callable[[Any], Awaitable[T]]

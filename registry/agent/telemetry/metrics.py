@@ -10,7 +10,7 @@ import math
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from operator import attrgetter
 from typing import Any
@@ -32,11 +32,14 @@ RECENT_VALUES = 128
 #: Most series that are kept. An agent needs a few hundred, but some labels come from the network.
 SERIES_MAX = 8192
 
+#: Names and values of the labels of one series. Their order matters to statsd.
+Labels = tuple[tuple[str, str], ...]
+
+#: Name and labels of one series.
+Series = tuple[str, Labels]
+
 #: Returns whether a reader must not see the gauge with these labels.
 Hides = Callable[[dict[str, str]], bool]
-
-#: Name and labels of one series. The order of the labels matters to statsd.
-Series = tuple[str, tuple[tuple[str, str], ...]]
 
 
 class Aggregate(msgspec.Struct):
@@ -153,6 +156,7 @@ class Metrics:
         #: Collectors of gauges that need a thread or another server. See `refresh`.
         self.slow_collectors: list[SlowCollector] = []
         self._gauges: dict[Series, float] = {}
+        self._families: dict[str, dict[Series, float]] = {}
         self._specs: dict[str, MetricSpec] = {}
         #: The descriptions whose names have a placeholder, by the text before it.
         self._patterns: dict[str, MetricSpec] = {}
@@ -255,11 +259,10 @@ class Metrics:
         if self.keeps(series := self.series(name, **labels)):
             self._gauges[series] = value
 
-    def drop_gauge(self, name: str) -> None:
-        """Remove all series of a gauge, so that old labels do not use up `SERIES_MAX`."""
+    def replace_gauge(self, name: str, values: Mapping[Labels, float]) -> None:
+        """Replace all series of a gauge whose labels come and go. The caller limits them."""
         name = self._prefix + name
-        self._gauges = {it: value for it, value in self._gauges.items() if it[0] != name}
-        self._verdicts = {it: keeps for it, keeps in self._verdicts.items() if it[0] != name}
+        self._families[name] = {(name, labels): values[labels] for labels in sorted(values)}
 
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         if self.keeps(series := self.series(name, **labels)):
@@ -290,8 +293,13 @@ class Metrics:
         """Call the collectors, and return all gauges without the host name."""
         for collector in self.collectors:
             collector(self)
-        kept = filter(self.keeps, self._gauges)
-        return {it: self._gauges[it] for it in kept if not (hides and hides(dict(it[1])))}
+        kept = {it: value for it, value in self._gauges.items() if self.keeps(it)}
+        for name, family in self._families.items():
+            if self.keeps((name, ())):
+                kept |= family
+        if hides is None:
+            return kept
+        return {it: value for it, value in kept.items() if not hides(dict(it[1]))}
 
     def cumulative(self, hides: Hides | None = None) -> tuple[dict[Series, float], _Table, _Table]:
         """Return the gauges, and counters and samples since the start.

@@ -2,18 +2,15 @@
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
-from registry.agent.telemetry.metrics import Aggregate, Hides, Metrics, Series
+from registry.agent.telemetry.metrics import Aggregate, Hides, Labels, Metrics, Series
 from registry.agent.telemetry.specs import STANDARD
 from registry.values.reporting.metric_specs import MetricSpec
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 QUANTILES = ("0.5", "0.9", "0.99")
-
-
-#: Names and values of the labels of one series, in order.
-MetricLabels = tuple[tuple[str, str], ...]
 
 _FORBIDDEN = re.compile(r"[^a-zA-Z0-9_:]|^(?=[0-9])")
 
@@ -27,7 +24,7 @@ def render(metrics: Metrics, hides: Hides | None = None) -> str:
     # Export each gauge both with and without the host name, because alerts use the plain name.
     gauges |= {(metrics.with_host(name), labels): value for (name, labels), value in gauges.items()}
     names = {name for name, _ in (*gauges, *counters, *samples)}
-    specs = {_FORBIDDEN.sub("_", name): metrics.spec_of(name) for name in names}
+    specs = {_name(name): metrics.spec_of(name) for name in names}
     lines: list[str] = []
     for name, rows in _by_name(gauges):
         lines += _head(name, "gauge", specs[name])
@@ -60,7 +57,7 @@ def _head(name: str, kind: str, spec: MetricSpec | None) -> list[str]:
     return [f"# HELP {name} {text}", type_line]
 
 
-def _summary(name: str, labels: MetricLabels, row: Aggregate) -> list[str]:
+def _summary(name: str, labels: Labels, row: Aggregate) -> list[str]:
     lines = []
     for quantile in QUANTILES:
         value = _number(row.quantile(float(quantile)))
@@ -70,15 +67,20 @@ def _summary(name: str, labels: MetricLabels, row: Aggregate) -> list[str]:
     return lines
 
 
-def _by_name[T](table: dict[Series, T]) -> list[tuple[str, list[tuple[MetricLabels, T]]]]:
-    names: dict[str, list[tuple[MetricLabels, T]]] = {}
+def _by_name[T](table: dict[Series, T]) -> list[tuple[str, list[tuple[Labels, T]]]]:
+    names: dict[str, list[tuple[Labels, T]]] = {}
     for (name, labels), value in sorted(table.items(), key=lambda item: item[0]):
-        names.setdefault(_FORBIDDEN.sub("_", name), []).append((tuple(sorted(labels)), value))
+        names.setdefault(_name(name), []).append((tuple(sorted(labels)), value))
     return list(names.items())
 
 
-def _labels(labels: MetricLabels) -> str:
-    pairs = ",".join(f'{_FORBIDDEN.sub("_", name)}="{_value(text)}"' for name, text in labels)
+@lru_cache(1024)  # thousands of series share a few names
+def _name(text: str) -> str:
+    return _FORBIDDEN.sub("_", text)
+
+
+def _labels(labels: Labels) -> str:
+    pairs = ",".join([f'{_name(name)}="{_value(text)}"' for name, text in labels])
     return "{" + pairs + "}" if pairs else ""
 
 

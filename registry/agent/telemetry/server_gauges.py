@@ -32,11 +32,12 @@ class ServerGauges:
         self._server = server
         self._metrics = metrics
         self._measures = measures
-        self._state = StateCounts()
         self._datacenter = server.settings.facts.datacenter
+        self._state = StateCounts(self._datacenter)
         #: On a follower: the leader's id, and the cluster health that this leader last reported.
         self._reported: tuple[str, ClusterHealth] | None = None
         self._counted_index = -1
+        self._shown_instances = self._state.instances
         metrics.collectors += [self._set_consensus, self._set_health, self._set_members]
         metrics.collectors.append(self._set_comparison)
         metrics.slow_collectors += [SlowCollector(self._ask_leader), SlowCollector(self._count)]
@@ -115,6 +116,8 @@ class ServerGauges:
             machine.snapshot(), lambda reader: [it for each in measures for it in each(reader)]
         )
         self._counted_index = index
-        self._metrics.drop_gauge(INSTANCES_GAUGE)
+        if self._state.instances is not self._shown_instances:
+            self._shown_instances = self._state.instances
+            self._metrics.replace_gauge(INSTANCES_GAUGE, self._shown_instances)
         for name, value, labels in gauges:
             self._metrics.gauge(name, value, datacenter=self._datacenter, **labels)

@@ -7,6 +7,7 @@ from heapq import nsmallest
 from itertools import chain, groupby
 from typing import Final, NamedTuple
 
+from registry.agent.telemetry.metrics import Labels
 from registry.state import kv
 from registry.state.catalog.health import health_of
 from registry.state.catalog.queries import is_billable
@@ -45,7 +46,10 @@ class _Service(NamedTuple):
 class StateCounts:
     """The counts of one server's state. Only one measurement may run at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, datacenter: str = "") -> None:
+        #: The series of `INSTANCES_GAUGE`. A new object whenever a service was counted again.
+        self.instances: dict[Labels, float] = {}
+        self._label = "datacenter", datacenter
         self._index: int | None = None
         self._services: dict[str, _Service] = {}
         self._keys_index = -1
@@ -64,7 +68,8 @@ class StateCounts:
         self, index: int, changed: set[str] | None, reader: Reader
     ) -> Iterator[StateGauge]:
         self._index = None  # an interrupted count is incomplete
-        self._count_services(changed, reader)
+        if changed is None or changed:
+            self._count_services(changed, reader)
         if (keys_index := kv.table_index(reader)) != self._keys_index or changed is None:
             self._keys = sum(1 for _ in rows_under(reader, kv.ENTRIES))
             self._keys_index = keys_index
@@ -77,10 +82,6 @@ class StateCounts:
         yield StateGauge("state.kv_entries", self._keys)
         down = (each for each in services if each.states[CRITICAL] and not each.healthy_share)
         yield StateGauge("catalog.services_down", sum(1 for _ in down))
-        for each in nsmallest(SERVICES_MAX, services, lambda it: (it.healthy_share, fold(it.name))):
-            for status in URGENCY:
-                labels = {"service": each.name, "state": status}
-                yield StateGauge(INSTANCES_GAUGE, each.states[status], labels)
 
     def _count_services(self, changed: set[str] | None, reader: Reader) -> None:
         """Count the services with these folded names, or all."""
@@ -90,6 +91,13 @@ class StateCounts:
         rows = health_of(reader, INSTANCES.scan(reader) if changed is None else named)
         for name, own in groupby(rows, lambda row: fold(row.service.name)):
             self._services[name] = _counted(own)
+        services = self._services.values()
+        worst = nsmallest(SERVICES_MAX, services, lambda it: (it.healthy_share, fold(it.name)))
+        self.instances = {
+            (self._label, ("service", each.name), ("state", status)): each.states[status]
+            for each in worst
+            for status in URGENCY
+        }
 
 
 def _counted(rows: Iterable[InstanceHealth]) -> _Service:

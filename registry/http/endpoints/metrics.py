@@ -79,9 +79,11 @@ async def prometheus_metrics(request: ApiRequest) -> ApiResponse:
     return await _prometheus_response(request.caller)
 
 
-async def _hidden(caller: Caller) -> Hides:
+async def _hidden(caller: Caller) -> Hides | None:
     """Return a predicate on a gauge's labels: whether they name a service hidden from the token."""
     permissions = await caller.permissions()
+    if not permissions.hides_some("service"):
+        return None
     return lambda it: "service" in it and hides_name(permissions, "service", it["service"])
 
 
@@ -111,7 +113,7 @@ async def stream_metrics(request: ApiRequest) -> ApiResponse:
     return ApiResponse(200, content_type=JSON_TYPE, stream=intervals, is_feed=True)
 
 
-async def _intervals(metrics: Metrics, hides: Hides) -> AsyncIterator[bytes]:
+async def _intervals(metrics: Metrics, hides: Hides | None) -> AsyncIterator[bytes]:
     interval = metrics.current()
     while True:
         await asyncio.sleep(min(INTERVAL_S, interval.start_s + INTERVAL_S - metrics.clock()))

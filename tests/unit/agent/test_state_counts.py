@@ -46,7 +46,8 @@ async def test_they_equal_a_whole_count_after_any_change(seed):
         ]
         await backend.write(rng.choice(commands))
         found = measured(counts, backend.machine)
-        assert found == measured(StateCounts(), backend.machine)
+        assert found == measured(whole := StateCounts(), backend.machine)
+        assert counts.instances == whole.instances
     values = {each.name: each.value for each in found}
     with closing(backend.machine.snapshot()) as snapshot:
         _, usage = CountUsage().run(snapshot)
