@@ -110,13 +110,17 @@ def place_of(instance: InstanceHealth, *, wan: bool, port_name: str = "") -> Ins
 def address_of(node: Node, *, wan: bool, rdtype: int = SRV) -> str:
     tagged = node.tagged_addresses or {}
     address = (wan and tagged.get(_WAN)) or node.address
-    return next(filter(None, map(tagged.get, _family_tags(address, rdtype, wan=wan))), address)
+    for tag in _family_tags(address, rdtype, wan=wan) if tagged else ():
+        if other := tagged.get(tag):
+            return other
+    return address
 
 
 def host_of(instance: InstanceHealth, rdtype: int, *, wan: bool) -> str:
     """Return an instance's IPv4 address for an A record, or its IPv6 address for AAAA."""
+    if not (tagged := instance.service.tagged_addresses):
+        return instance.service.address or address_of(instance.node, wan=wan, rdtype=rdtype)
     place = place_of(instance, wan=wan)
-    tagged = instance.service.tagged_addresses or {}
     for tag in _family_tags(place.address, rdtype, wan=wan):
         if tag in tagged:
             return tagged[tag].address
@@ -125,6 +129,8 @@ def host_of(instance: InstanceHealth, rdtype: int, *, wan: bool) -> str:
 
 def _family_tags(address: str, rdtype: int, *, wan: bool) -> tuple[str, ...]:
     """Return the tagged addresses to try if `address` has the wrong IP family for the question."""
+    if rdtype != AAAA and ":" not in address:
+        return ()
     family = _OTHER_FAMILY.get((rdtype, len(ip_of(address) or b"")))
     if family is None:
         return ()

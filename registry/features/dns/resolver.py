@@ -429,7 +429,9 @@ class _Search:
         """Whether these instances' records can be cached. Host names need a lookup each time."""
         if not self.is_reusable:
             return False
-        return all(records.ip_of(records.place_of(each, wan=self.is_wan).address) for each in found)
+        wan = self.is_wan
+        hosts = {records.host_of(each, RdataType.SRV, wan=wan) for each in found}
+        return all(map(records.ip_of, hosts))
 
     def _find(self, lookup: Lookup) -> Steps[Reply]:
         self.is_reusable = False
@@ -530,7 +532,7 @@ class _Search:
         If no instance has a suitable address, return the first host name as the only alias: a CNAME
         excludes other records of that name (RFC 1034, 3.6.2).
         """
-        hosts = list(map(self._host_of, found))
+        hosts = dict.fromkeys(map(self._host_of, found))
         answers = records.distinct(filter(None, map(self._address_record, hosts)), limit)
         names = (host for host in hosts if host and records.ip_of(host) is None)
         if not answers and (name := next(names, None)):
@@ -539,9 +541,12 @@ class _Search:
 
     def _srv(self, found: list[InstanceHealth], port: str, limit: int) -> Steps[list[AnswerRecord]]:
         answers: dict[Record, AnswerRecord] = {}
+        of_nodes: dict[str, tuple[WireName | None, list[Record]]] = {}
         for each in found:
             place = records.place_of(self._without_loop(each), wan=self.is_wan, port_name=port)
-            node_name = self._name_of(each.node)
+            if each.node.node not in of_nodes:
+                of_nodes[each.node.node] = self._name_and_meta(each.node)
+            node_name, meta = of_nodes[each.node.node]
             target = self._srv_target(node_name, place)
             if target is None:
                 continue
@@ -555,17 +560,20 @@ class _Search:
                 about = [address]
             else:
                 about = yield from self._follow(target, RdataType.A, self.question.records_max)
-            if self.rules.meta_txt and node_name:
-                about = about + records.meta_records(node_name, self.ttl, each.node.meta)
-            answers[record] = AnswerRecord(record, tuple(about))
+            answers[record] = AnswerRecord(record, (*about, *meta))
             if len(answers) == limit:
                 break
         return list(answers.values())
 
+    def _name_and_meta(self, node: Node) -> tuple[WireName | None, list[Record]]:
+        if (name := self._name_of(node)) and self.rules.meta_txt:
+            return name, records.meta_records(name, self.ttl, node.meta)
+        return name, []
+
     def _without_loop(self, instance: InstanceHealth) -> InstanceHealth:
         """Avoid a CNAME loop: if an instance's address is the name asked for, use its node's."""
         address = instance.service.address
-        if address.lower().removesuffix(".") != self._asked:
+        if not address or address.lower().removesuffix(".") != self._asked:
             return instance
         return structs.replace(instance, service=structs.replace(instance.service, address=""))
 
