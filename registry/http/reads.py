@@ -191,9 +191,7 @@ async def list_response[Row, T](
     if row_filter is not None and row_filter.is_costly and isinstance(rows, list):
         rows = await matching(row_filter, rows, show)
         row_filter = None
-    await set_list(
-        response, rows, show, None if row_filter is None else partial(matches, row_filter)
-    )
+    await set_list(response, rows, show, row_filter)
     return response
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -58,6 +59,7 @@ from registry.http.schemas.catalog_objects import (
 )
 from registry.runtime.background import Throttle, in_background
 from registry.server.reading.filters import CompiledFilter
+from registry.server.reading.paged_cache import summaries_of
 from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
     ListInstances,
@@ -67,7 +69,10 @@ from registry.state.catalog.queries import (
     NodeServicesResult,
     ServiceInstance,
     ServiceNodes,
+    Tagged,
+    merged_tags,
 )
+from registry.state.pages import Pages
 
 routes = Routes(is_namespaced=True)
 
@@ -170,23 +175,30 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
     query = ListInstances(node_meta=node_meta(request))
     fits = await valid_filter(request, ServiceNodeObject)
 
-    async def render(meta: ReadResult[list[ServiceInstance]]) -> ReadResponse[dict[str, list[str]]]:
+    async def render(
+        meta: ReadResult[list[ServiceInstance] | Pages[ServiceInstance]],
+    ) -> ReadResponse[dict[str, list[str]]]:
         return read_response(query, meta, await tags_by_name(meta.value, fits))
 
-    return await respond(request, query, render)
+    return await respond(request, query, render, takes_pages=True)
 
 
 async def tags_by_name(
-    instances: Iterable[ServiceInstance], fits: CompiledFilter | None
+    instances: Iterable[ServiceInstance] | Pages[ServiceInstance], fits: CompiledFilter | None
 ) -> dict[str, list[str]]:
     """Return the names of the services, each with the tags of its instances that match."""
 
+    def tagged(some: Iterable[ServiceInstance]) -> set[Tagged]:
+        fitting = (each.service for each in some if matches(fits, service_node_object(each)))
+        return {Tagged(each.name, each.tags) for each in fitting}
+
     def names(throttle: Throttle) -> dict[str, list[str]]:
-        tags: dict[str, set[str]] = {}
-        for instance in throttle.through(instances):
-            if matches(fits, rendered := service_node_object(instance)):
-                tags.setdefault(rendered.service_name, set()).update(rendered.service_tags)
-        return {name: sorted(tags[name]) for name in sorted(tags)}
+        if isinstance(instances, Pages):
+            judge = Tagged, fits and fits.identity
+            found = set(chain.from_iterable(summaries_of(throttle, instances, judge, tagged)))
+        else:
+            found = tagged(throttle.through(instances))
+        return merged_tags(throttle.through(found))
 
     return await in_background(names)
 

@@ -1,7 +1,7 @@
 """Encodes the rows of a read as a JSON array without blocking the event loop.
 
 A row or page that the server caches (`list_cache` and `paged_cache` in `registry.server.reading`)
-is encoded only once.
+is encoded only once, and judged only once by a filter that repeats.
 
 `Pages` are encoded in the background. Each page becomes a JSON array of its own.
 `registry.http.responses.formatting` joins them when it formats and compresses the response.
@@ -12,14 +12,16 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import partial
+from itertools import compress
 from typing import Any, Final
 
 from registry.http.api import ApiResponse, encode_json
 from registry.http.responses.formatting import SharedPiece
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.pacing.admission import run_long
+from registry.server.reading.filters import CompiledFilter
 from registry.server.reading.list_cache import CachedRow, SharedRows
-from registry.server.reading.paged_cache import SharedPages
+from registry.server.reading.paged_cache import SharedPages, summaries_of
 from registry.state.pages import Pages
 
 #: How long a list is encoded before other tasks may run.
@@ -40,9 +42,13 @@ async def set_list[Row, T](
     `show` converts a row to its API object, and must depend only on the row. `fits` filters the
     objects.
     """
+    judge = (show, fits.identity) if isinstance(fits, CompiledFilter) else object()
 
     def views(some: Iterable[Any]) -> Iterator[T]:
         return map(show, some) if fits is None else filter(fits, map(show, some))
+
+    def array_of(some: Iterable[Any]) -> bytes:
+        return encode_json(shown) if (shown := list(views(some))) else b""
 
     async def encode(listed: list[Any]) -> bytes:
         parts = [encode_json(list(views(some)))[1:-1] async for some in in_slices(listed)]
@@ -56,10 +62,13 @@ async def set_list[Row, T](
     elif isinstance(rows, Pages):
         response.body = b""
         response.pieces = await in_background(
-            lambda throttle: deque(_arrays(throttle, rows, views))
+            lambda throttle: deque(filter(None, summaries_of(throttle, rows, judge, array_of)))
         )
     elif isinstance(rows, SharedRows) and fits is None:
         response.body = b"[%b]" % b",".join(await _cached_json(rows.cached, show))
+    elif isinstance(rows, SharedRows) and isinstance(fits, CompiledFilter):
+        fitting = await _fitting(rows.cached, judge, lambda row: fits(show(row)))
+        response.body = b"[%b]" % b",".join(await _cached_json(fitting, show))
     else:
         response.body = await in_turn(encode, rows)
 
@@ -74,6 +83,22 @@ def _cached_arrays(
             json = page.json = show, SharedPiece(encode_json(views))
             throttle.step()
         yield json[1]
+
+
+async def _fitting(
+    rows: list[CachedRow], judge: object, fits: Callable[[Any], bool]
+) -> list[CachedRow]:
+    """Return the rows that fit. Only those that `judge` has not seen last are tested."""
+    verdicts = [each.fits if each.judged_by == judge else None for each in rows]
+
+    async def test(places: list[int]) -> None:
+        async for some in in_slices(places):
+            for at in some:
+                verdicts[at] = rows[at].fits = fits(rows[at].row)
+                rows[at].judged_by = judge
+
+    await in_turn(test, [at for at, verdict in enumerate(verdicts) if verdict is None])
+    return list(compress(rows, verdicts))
 
 
 async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> list[bytes]:
@@ -99,13 +124,3 @@ async def in_slices[T](rows: list[T]) -> AsyncIterator[list[T]]:
             await asyncio.sleep(0)
             began_s = time.perf_counter()
         yield rows[at : at + _ROWS_PER_LOOK]
-
-
-def _arrays(
-    throttle: Throttle, pages: Pages[Any], views: Callable[[Iterable[Any]], Iterator[object]]
-) -> Iterator[bytes]:
-    """Yield a JSON array for each page that has rows to show. Each page is freed after use."""
-    while pages:
-        if shown := list(views(throttle.through(pages.decode(pages.pieces.popleft())))):
-            yield encode_json(shown)
-        throttle.step()

@@ -1,4 +1,4 @@
-"""A server's caches of the lists over the whole catalog: nodes, checks by state, and services."""
+"""A server's caches of the lists over the whole catalog: nodes, checks, instances, services."""
 
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby
@@ -11,12 +11,26 @@ from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.catalog.credentials import as_esm_reads
 from registry.state.catalog.health import ChecksInState
-from registry.state.catalog.queries import ListNodes, ListServices, merged_tags, tagged_instances
-from registry.state.catalog.records import fold, instances_topic, node_checks_topic, node_topic
+from registry.state.catalog.queries import (
+    ListInstances,
+    ListNodes,
+    ListServices,
+    merged_tags,
+    tagged_instances,
+)
+from registry.state.catalog.records import (
+    fold,
+    instances_topic,
+    node_checks_topic,
+    node_services_topic,
+    node_topic,
+)
 from registry.state.pages import Pages, encode_pages
 
 #: The tags of each service, by its name.
 _Tags = dict[str, list[str]]
+
+_ByNode = ListNodes | ListInstances | ChecksInState
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_tags = msgspec.msgpack.Decoder(list[_Tags]).decode
@@ -26,19 +40,17 @@ class _RecordsByNode(PagedCache):
     """A list of stored records in the order of their nodes."""
 
     @override
-    def covers(self, query: ListNodes | ChecksInState, permissions: Permissions) -> bool:
-        return not query.near
+    def covers(self, query: _ByNode, permissions: Permissions) -> bool:
+        return isinstance(query, ListInstances) or not query.near
 
     @override
-    def rows(
-        self, query: ListNodes | ChecksInState, reader: LongReader, name: str | None
-    ) -> Iterable[NamedRow]:
+    def rows(self, query: _ByNode, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
         return query.stored_rows(reader, name)
 
     @override
     def select(
         self,
-        query: ListNodes | ChecksInState,
+        query: _ByNode,
         permissions: Permissions,
         reader: LongReader,
         pages: Iterable[CachedPage],
@@ -59,7 +71,7 @@ class _RecordsByNode(PagedCache):
 
     @override
     def answer(
-        self, query: ListNodes | ChecksInState, reader: LongReader, selected: list[list[CachedPage]]
+        self, query: _ByNode, reader: LongReader, selected: list[list[CachedPage]]
     ) -> tuple[int, SharedPages]:
         return query.index(reader), SharedPages(self.kind, list(chain.from_iterable(selected)))
 
@@ -80,6 +92,13 @@ class CheckLists(_RecordsByNode):
     @override
     def list_name(self, query: ChecksInState) -> str:
         return query.state
+
+
+class InstanceList(_RecordsByNode):
+    """The cached list of all instances, which answers `ListInstances`."""
+
+    kind = ListInstances
+    followed = (node_topic(""), node_services_topic(""))
 
 
 class ServiceList(PagedCache):

@@ -206,6 +206,8 @@ class CompiledFilter(partial[bool]):
     size_bytes = 0
     #: Whether testing a few items may take too long for the event loop.
     is_costly = False
+    #: Stands for this filter in cached verdicts, which must not keep the filter itself in memory.
+    identity: object = None
 
 
 class _Compilation(msgspec.Struct):
@@ -284,6 +286,7 @@ def compile_expression(
         work = _Compilation(strict)
         tree = tree or _parsed(expression)
         test = CompiledFilter(_compile(tree, selectors_of(kind), DEPTH_MAX, work))
+        test.identity = object()
         text_bytes = _CHARACTER_BYTES * len(expression)
         test.size_bytes = text_bytes + _INSTRUCTION_BYTES * work.instructions
         test.is_costly = len(expression) > _SHORT_LENGTH or work.steps_per_byte > _CHEAP_STEPS
@@ -298,12 +301,19 @@ def _compile(tree: Tree[Any], selectors: Selectors, depth: int, work: _Compilati
     kind = str(tree.data)
     if kind in ("or_expression", "and_expression"):
         parts = [_compile(child, selectors, depth - 1, work) for child in tree.children]
-        decide = any if kind == "or_expression" else all
-        return lambda item: decide(part(item) for part in parts)
+        return partial(_decided_by, kind == "or_expression", parts)
     if kind == "negation":
         inner = _compile(tree.children[0], selectors, depth - 1, work)
         return lambda item: not inner(item)
     return _compile_match(tree, selectors, work)
+
+
+def _decided_by(decisive: bool, parts: list[Predicate], item: Any) -> bool:
+    """Like `any` if `decisive` is true, else like `all`, without the cost of a generator."""
+    for part in parts:
+        if part(item) == decisive:
+            return decisive
+    return not decisive
 
 
 def _compile_match(tree: Any, selectors: Selectors, work: _Compilation) -> Predicate:

@@ -9,9 +9,6 @@ read asks `registry.state.recent` for the changed names, and reads their rows fr
 All of this runs on the event loop, within the first slice of a read (`long_reads`). If the slice
 ends, that read takes the rows so far, and reads the others in the background. The next read
 continues to fill the cache.
-
-Measured CPU time of a read of health over HTTP after one change, client included: 0.4 ms instead of
-0.7 for 100 instances, and 0.7 ms instead of 3.5 for 500. It saves nothing for three instances.
 """
 
 from bisect import bisect_left, bisect_right
@@ -83,6 +80,9 @@ class CachedRow(msgspec.Struct, gc=False):
     #: The JSON of `rendered_by(row)`. `registry.http.responses.long_responses` sets both.
     json: bytes = b""
     rendered_by: Callable[[Any], object] | None = None
+    #: Whether the row passed the last filter that was applied, and what identifies that filter.
+    fits: bool = False
+    judged_by: object = None
 
 
 class SharedRows(list[Any]):

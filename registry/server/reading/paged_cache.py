@@ -22,6 +22,7 @@ from typing import Any, ClassVar, Final, override
 import msgspec
 
 from registry.acl.permissions import Permissions
+from registry.runtime.background import Throttle
 from registry.server.long_reads import (
     LongReader,
     ResumableRead,
@@ -65,6 +66,8 @@ class CachedPage(msgspec.Struct, gc=False):
     #: The page's cached JSON, with the function that rendered its rows.
     #: `registry.http.responses.long_responses` sets it.
     json: tuple[Callable[[Any], object], bytes] | None = None
+    #: What the last filter made of the page's rows, with what identifies that filter.
+    filtered: tuple[object, Any] | None = None
 
 
 class SharedPages(Pages):
@@ -75,6 +78,24 @@ class SharedPages(Pages):
     def __init__(self, kind: type[Query], cached: list[CachedPage]) -> None:
         super().__init__(kind, (page.piece for page in cached))
         self.cached = cached
+
+
+def summaries_of[Row, T](
+    throttle: Throttle, pages: Pages[Row], key: object, sum_up: Callable[[Iterable[Row]], T]
+) -> Iterator[T]:
+    """Yield `sum_up` of each page's rows. Consumes the pages.
+
+    A shared page remembers its last result by `key`, so a repeated filter reads only new pages.
+    """
+    shared = iter(pages.cached if isinstance(pages, SharedPages) else ())
+    while pages:
+        piece = pages.pieces.popleft()
+        page = next(shared, None) or CachedPage(piece)
+        known = page.filtered  # read once: another thread may replace it
+        if known is None or known[0] != key:
+            known = page.filtered = key, sum_up(throttle.through(pages.decode(piece)))
+        yield known[1]
+        throttle.step()
 
 
 class _Version(msgspec.Struct):

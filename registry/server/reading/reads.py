@@ -39,7 +39,7 @@ from registry.server.catalog_completeness import CatalogCompleteness
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_listing, answer_on_snapshot
 from registry.server.peers.fair_calls import continue_in_turn
-from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
+from registry.server.reading.catalog_lists import CheckLists, InstanceList, NodeList, ServiceList
 from registry.server.reading.decision import Facts, Step, decide
 from registry.server.reading.folder_listings import FolderListings
 from registry.server.reading.list_cache import ListCache
@@ -151,7 +151,7 @@ class Reads:
         self._reader = machine.reader
         self._first_slice = FirstSlice(machine.reader)
         lists = ListCache(machine, self._first_slice)
-        catalog = NodeList(machine), CheckLists(machine), ServiceList(machine)
+        catalog = (kind(machine) for kind in (NodeList, CheckLists, InstanceList, ServiceList))
         own_caches = lists, FolderListings(machine), *catalog
         self._caches = {kind: cache for cache in (*own_caches, *caches) for kind in cache.kinds}
         self._coalesced = SingleFlight()

@@ -48,11 +48,9 @@ from registry.state.catalog.records import (
     INSTANCE_CHECKS,
     INSTANCES,
     NODES,
-    Pointer,
     checks_of_instance,
     checks_of_node,
     fold,
-    get_check,
     get_node,
     instances_of,
     node_checks_topic,
@@ -142,7 +140,8 @@ class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=Tru
 
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
-        found = _resolved(reader, CHECKS_BY_SERVICE.scan(reader, fold(self.name)))
+        rows = _indexed_checks(reader, CHECKS_BY_SERVICE.key(fold(self.name)), None)
+        found = (CHECKS.decode(raw) for _, raw in rows)
         return _checks_index(reader, self), _selected(permissions, reader, found, self)
 
     @override
@@ -189,13 +188,8 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
     def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
         """Yield (lower-case node name, encoded check) for one node, or for all if None."""
         if self.state == ANY_STATE:
-            for name, _, raw in rows_by_node(reader, CHECKS.prefix, node):
-                yield name, raw
-            return
-        for name, key, _ in rows_by_node(reader, CHECKS_BY_STATE.key(self.state), node):
-            # A restored state may have an index row without its check.
-            if (stored := reader.get(CHECKS.prefix + key)) is not None:
-                yield name, stored
+            return ((name, raw) for name, _, raw in rows_by_node(reader, CHECKS.prefix, node))
+        return _indexed_checks(reader, CHECKS_BY_STATE.key(self.state), node)
 
     def select(
         self, permissions: Permissions, reader: Reader, rows: Iterable[Check]
@@ -495,11 +489,11 @@ def _checks_reader(
     return lambda service: grouped[fold(service.node), fold(service.id)]
 
 
-def _resolved(reader: Reader, pointers: Iterable[Pointer]) -> Iterator[Check]:
-    for pointer in pointers:
-        check = get_check(reader, pointer.node, pointer.id)
-        if check is not None:  # a restored state may have an index row without its check
-            yield check
+def _indexed_checks(reader: Reader, prefix: bytes, node: str | None) -> Iterator[tuple[str, bytes]]:
+    for name, key, _ in rows_by_node(reader, prefix, node):
+        # A restored state may have an index row without its check.
+        if (stored := reader.get(CHECKS.prefix + key)) is not None:
+            yield name, stored
 
 
 def _checks_index(reader: Reader, query: ServiceChecks | ChecksInState) -> int:

@@ -7,9 +7,12 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
+from itertools import batched, chain, groupby
+from operator import itemgetter
 from typing import Any, override
 
 import msgspec
+from msgspec import Raw
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.acl.declarations import (
@@ -68,6 +71,8 @@ _ID_PREFIX = re.compile(r"[0-9a-f-]{2,}")
 
 _TOPICS = (table_topic("services"), table_topic("nodes"))
 
+_encode = msgspec.msgpack.Encoder().encode
+
 
 class ServiceInstance(msgspec.Struct, frozen=True, gc=False):
     """A service instance and the node on which it runs."""
@@ -115,26 +120,27 @@ class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw
         return nodes
 
 
-class _Tagged(msgspec.Struct, frozen=True, gc=False):
+class Tagged(msgspec.Struct, frozen=True, gc=False):
     """The fields of a `Service` that `ListServices` needs. Decoding skips the others."""
 
     name: str = ""
     tags: tuple[str, ...] | None = None
 
 
-_decode_tagged = msgspec.msgpack.Decoder(_Tagged).decode
+_decode_tagged = msgspec.msgpack.Decoder(Tagged).decode
 
 
-def tagged_instances(reader: Reader, name: str | None = None) -> Iterator[_Tagged]:
-    """Yield the name and tags of each instance of the service `name`.
+def tagged_instances(reader: Reader, name: str | None = None) -> Iterator[Tagged]:
+    """Yield the name and tags of the instances of the service `name`, without most repetitions.
 
     Without `name`, it covers all services, in the order of their lower-case names.
     """
     start = INSTANCES.prefix if name is None else INSTANCES.key(fold(name))
-    return (_decode_tagged(raw) for _, raw in reader.scan(start, prefix_stop(start)))
+    rows = map(_decode_tagged, map(itemgetter(1), reader.scan(start, prefix_stop(start))))
+    return chain.from_iterable(map(dict.fromkeys, batched(rows, 256, strict=False)))
 
 
-def merged_tags(services: Iterable[Service | _Tagged]) -> dict[str, list[str]]:
+def merged_tags(services: Iterable[Service | Tagged]) -> dict[str, list[str]]:
     """The names of the services with the tags of their instances, both sorted."""
     tags: dict[str, set[str]] = {}
     for service in services:
@@ -179,7 +185,7 @@ class ListServices(
     def index(self, reader: Reader) -> int:
         return max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
 
-    def _services(self, permissions: Permissions, reader: Reader) -> Iterable[Service | _Tagged]:
+    def _services(self, permissions: Permissions, reader: Reader) -> Iterable[Service | Tagged]:
         if not self.node_meta:
             return tagged_instances(reader)
         # Skip nodes that the token may not read: a match would reveal their metadata.
@@ -338,7 +344,25 @@ class ListInstances(
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
         found = self.visible(permissions, _instances_on_nodes(reader, self.node_meta))
-        return max_index(reader, "services", "nodes"), found
+        return self.index(reader), found
+
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, "services", "nodes")
+
+    def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
+        """Yield (lower-case node name, encoded instance) for one node, or for all if None."""
+        for name, rows in groupby(rows_by_node(reader, SERVICES.prefix, node), itemgetter(0)):
+            if (stored := reader.get(NODES.key(name))) is not None:
+                for _, _, raw in rows:
+                    yield name, _encode({"node": Raw(stored), "service": Raw(raw)})
+
+    def select(
+        self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
+    ) -> list[ServiceInstance]:
+        """Filter the instances by `node_meta` and for a token."""
+        fitting = (each for each in rows if has_meta(each.node.meta, self.node_meta))
+        instances: list[ServiceInstance] = self.visible(permissions, fitting)
+        return instances
 
 
 def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[ServiceInstance]:

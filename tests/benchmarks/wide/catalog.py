@@ -67,6 +67,10 @@ def _watch(site: Site) -> None:
     site.command("watch", "-type=service", "-service=web")
 
 
+def _watch_filtered(site: Site) -> None:
+    site.command("watch", "-type=services", '-filter="v1" in ServiceTags')
+
+
 _DISCOVER = """
 from registry_agent_client import SyncRegistry
 with SyncRegistry() as registry:
@@ -94,6 +98,7 @@ _JOBS = [
     Job("metrics", "HTTP", lambda it: it.get("/v1/agent/metrics"), _write_and_rest),
     Job("list_nodes", "command", lambda it: it.command("catalog", "nodes", "-detailed"), _change),
     Job("watch", "command", _watch, _change),
+    Job("watch_filtered", "command", _watch_filtered, _change),
     Job("health", "command", lambda it: it.command("health", statuses=JUDGED), _change, False),
     Job("why", "command", lambda it: it.command("why", "web", statuses=JUDGED), _change, False),
     Job("discover", "Python", lambda it: it.python(_DISCOVER), _change, False),

@@ -13,9 +13,11 @@ from registry.acl.rules import AclRule
 from registry.http.api import empty_response, encode_json
 from registry.http.responses import long_responses
 from registry.http.responses.long_responses import set_list
+from registry.http.schemas.catalog_objects import InstanceObject, instance_object
 from registry.server import long_reads
 from registry.server.long_reads import FirstSlice, TakesLong
 from registry.server.reading import list_cache
+from registry.server.reading.filters import compile_expression
 from registry.server.reading.list_cache import ListCache
 from registry.server.reading.reads import Reads
 from registry.state import key_listings, kv, recent
@@ -60,9 +62,9 @@ class CountedSlice(FirstSlice):
             raise TakesLong
 
 
-async def body_of(rows: Any, show: Any) -> bytes:
+async def body_of(rows: Any, show: Any, fits: Any = None) -> bytes:
     response = empty_response(200)
-    await set_list(response, rows, show)
+    await set_list(response, rows, show, fits)
     return response.body
 
 
@@ -156,6 +158,26 @@ async def test_only_the_changed_row_is_encoded_again(
         write(replica, 7, version)
         await body_of((await reads.read(query, ReadOptions(takes_pages=True))).value, show)
         assert len(shown) == count
+
+
+async def test_filters_judge_only_changed_rows_and_do_not_mix(monkeypatch) -> None:
+    monkeypatch.setattr(long_responses, "SLICE_S", -1.0)
+    replica, query = filled(200), ServiceHealth(name="web")
+    lists = ListCache(replica.machine, CountedSlice(replica.machine.reader))
+    filters = [compile_expression(f"Service.Port == {port}", InstanceObject) for port in (1, 2)]
+    shown = []
+
+    def show(row: Any) -> InstanceObject:
+        shown.append(row)
+        return instance_object(row)
+
+    for number, used in enumerate([filters, filters, filters[:1], filters[:1]]):
+        write(replica, number, 2)
+        shown.clear()
+        _, rows = await lists.find(query, ALL_PERMISSIONS)
+        bodies = await asyncio.gather(*(body_of(rows, show, fits) for fits in used))
+        assert bodies == [await body_of(replica.ask(query), instance_object, it) for it in used]
+    assert len(shown) == 1
 
 
 async def test_the_next_read_continues_after_the_end_of_a_slice() -> None:

@@ -5,7 +5,6 @@ import gzip
 import math
 import random
 from collections import Counter
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,18 +14,20 @@ from registry.acl.filtering import FilteringPermissions
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
 from registry.http.api import JSON_TYPE, ApiResponse
+from registry.http.endpoints import catalog
 from registry.http.responses import formatting
 from registry.http.responses.formatting import format_body
 from registry.http.responses.long_responses import set_list
-from registry.http.schemas.catalog_objects import check_object
+from registry.http.schemas.catalog_objects import CheckObject, ServiceNodeObject, check_object
 from registry.server import long_reads
 from registry.server.reading import paged_cache
-from registry.server.reading.catalog_lists import CheckLists, NodeList, ServiceList
+from registry.server.reading.catalog_lists import CheckLists, InstanceList, NodeList, ServiceList
+from registry.server.reading.filters import compile_expression
 from registry.state import recent
 from registry.state.base import Query
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ChecksInState
-from registry.state.catalog.queries import ListNodes, ListServices
+from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.pages import Pages
 from registry.values.catalog import Check, Service
 from support.agents.state import START_MS, Replica
@@ -38,7 +39,7 @@ SEED = seed_from("REGISTRY_PAGED_CACHE_SEED")
 ALL_CHECKS = ChecksInState(state="any")
 QUERIES: list[Query] = [
     ListServices(),
-    *(ListNodes(node_meta=meta) for meta in ({}, {"rack": "1"})),
+    *(kind(node_meta=meta) for kind in (ListNodes, ListInstances) for meta in ({}, {"rack": "1"})),
     *(ChecksInState(state=state) for state in ("any", "passing", "critical", "none")),
     ChecksInState(state="any", node_meta={"rack": "1"}),
 ]
@@ -64,10 +65,10 @@ def filled(nodes: int) -> Replica:
 
 
 async def body_of(
-    rows: Any, show: Callable[[Any], object], *, pretty: bool = False, encoding: str = ""
+    rows: Any, show: Any, fits: Any = None, *, pretty: bool = False, encoding: str = ""
 ) -> bytes:
     response = ApiResponse(200, b"", JSON_TYPE, [], is_json=True)
-    await set_list(response, rows, show)
+    await set_list(response, rows, show, fits)
     await format_body(response, pretty, encoding)
     body = response.body + b"".join(response.pieces or ())
     return gzip.decompress(body) if encoding else body
@@ -85,7 +86,8 @@ async def test_answers_equal_those_of_the_store(
     replica = filled(0 if is_tight else 4)
     commands = RandomCommands(rng, START_MS)
     store = replica.machine.reader
-    caches = {each.kind: each(replica.machine) for each in (NodeList, CheckLists, ServiceList)}
+    kinds = NodeList, CheckLists, InstanceList, ServiceList
+    caches = {each.kind: each(replica.machine) for each in kinds}
     dump = replica.dump()
     seen = Counter[str]()
     for step in range(200):
@@ -161,6 +163,49 @@ async def test_only_the_changed_page_is_encoded_and_compressed_again(
     assert "new" in {check.output for check in shown}
     assert len(shown) < 15
     assert len(compressed) <= 3  # the pages with that node, and the closing bracket
+
+
+async def test_a_filter_that_repeats_judges_only_the_changed_page() -> None:
+    replica = filled(40)
+    cache = CheckLists(replica.machine)
+    shown = list[Check]()
+
+    def show(check: Check) -> CheckObject:
+        shown.append(check)
+        return check_object(check)
+
+    counts = []
+    for node, output in enumerate(["a", "a", "b", "b", "a"]):
+        replica.apply(registration(7 * node, output, checks=1))
+        fits = compile_expression(f"Output == {output}", CheckObject)
+        shown.clear()
+        _, pages = await cache.find(ALL_CHECKS, ALL_PERMISSIONS)
+        expected = await body_of(replica.ask(ALL_CHECKS), check_object, fits)
+        assert await body_of(pages, show, fits) == expected != b"[]"
+        counts.append(len(shown))
+    assert counts[::2] == [120] * 3
+    assert max(counts[1::2]) < 15
+
+
+async def test_filtered_services_convert_only_the_changed_instances(monkeypatch) -> None:
+    def instance(number: int, tag: str) -> Register:
+        service = Service(id="i", name=f"s{number % 3}", tags=(tag, f"t{number}"))
+        return Register(node=f"n{number}", address="10.0.0.1", service=service)
+
+    replica = Replica()
+    replica.apply_all([instance(number, "old") for number in range(60)])
+    cache, fits = (
+        InstanceList(replica.machine),
+        compile_expression("new in ServiceTags", ServiceNodeObject),
+    )
+    shown, show = [], catalog.service_node_object
+    monkeypatch.setattr(catalog, "service_node_object", lambda it: shown.append(it) or show(it))
+    for number, expected in (4, {"s1": ["new", "t4"]}), (7, {"s1": ["new", "t4", "t7"]}):
+        replica.apply(instance(number, "new"))
+        shown.clear()
+        _, pages = await cache.find(ListInstances(), ALL_PERMISSIONS)
+        assert await catalog.tags_by_name(pages, fits) == expected
+    assert 0 < len(shown) < 10
 
 
 @pytest.mark.parametrize("is_restored", [False, True], ids=["a write", "a snapshot"])
