@@ -4,7 +4,7 @@ import io
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import override
 
 from registry.redaction import redact_urls
@@ -13,18 +13,17 @@ from registry.redaction import redact_urls
 STATUS_NAMES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 #: Control characters, except tabs, line ends and the sequences that only set a color.
-_CONTROL = re.compile(r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
-
+_CONTROL = r"(?!\r\n|\x1b\[(?:[012]|3[1-7])m)[\x00-\x08\x0b-\x1f\x7f-\x9f]"
 
 #: A value has no colors of ours.
-_CONTROL_IN_VALUE = re.compile(r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_CONTROL_IN_VALUE = r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f]"
 #: All that can end a line, move the cursor, or change the direction of a text.
-_CONTROL_IN_LINE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+_CONTROL_IN_LINE = r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]"
 
 
-def _harmless(text: str, control: re.Pattern[str] = _CONTROL) -> str:
+def _harmless(text: str, control: str = _CONTROL) -> str:
     """Escape control characters, so that other users' names and values cannot drive a terminal."""
-    return control.sub(_escape, text)
+    return text if text.isprintable() else re.sub(control, _escape, text)
 
 
 def _escape(found: re.Match[str]) -> str:
@@ -106,13 +105,21 @@ def say_outline(text: str) -> None:
     say_now(f"==> {text}")
 
 
-def say_bytes(data: bytes, end: bytes = b"\n") -> None:
-    """Print a value, unchanged except on a terminal, followed by `end`."""
+def say_lines(lines: Iterable[str]) -> None:
+    """Print lines with one write. With PYTHONUNBUFFERED, each `print` makes two system calls."""
+    if listed := list(lines):
+        print("\n".join(listed))
+
+
+def say_bytes(*values: bytes, end: bytes = b"\n") -> None:
+    """Print values, unchanged except on a terminal, each followed by `end`."""
+    if not values:
+        return
     sys.stdout.flush()
     if sys.stdout.isatty():
-        text = _harmless(data.decode("utf-8", "surrogateescape"), _CONTROL_IN_VALUE)
-        data = text.encode("utf-8", "surrogateescape")
-    sys.stdout.buffer.write(data)
+        texts = (_harmless(it.decode(errors="surrogateescape"), _CONTROL_IN_VALUE) for it in values)
+        values = tuple(text.encode(errors="surrogateescape") for text in texts)
+    sys.stdout.buffer.write(end.join(values))
     # If the write above was silently cut short, this second write raises the error.
     sys.stdout.buffer.write(end)
     sys.stdout.buffer.flush()

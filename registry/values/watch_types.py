@@ -173,18 +173,24 @@ class SeenEvents:
 
 
 #: Characters that Go's JSON encoder escapes although JSON does not require it.
-_ESCAPED = str.maketrans({sign: f"\\u{ord(sign):04x}" for sign in "<>&\u2028\u2029"})
+_ESCAPED = "<>&\u2028\u2029"
+
+
+def _escaped(text: str) -> str:
+    for sign in _ESCAPED:  # many times faster than `str.translate`
+        text = text.replace(sign, f"\\u{ord(sign):04x}")
+    return text
 
 
 def encode(data: Any, *, indent: int | str | None = None) -> str:
     """Encode as JSON exactly like Go: compact or indented, with `<`, `>` and `&` escaped."""
     separators = (",", ": ") if indent else (",", ":")
     text = json.dumps(data, indent=indent, separators=separators, ensure_ascii=False)
-    return text.translate(_ESCAPED)
+    return _escaped(text)
 
 
 def reencode(document: bytes, *, indent: int = 0) -> str:
     """Lay out a JSON document like `encode`. Its numbers stay as written, such as `19.90`."""
     import msgspec  # imported here: not every command needs it
 
-    return msgspec.json.format(document, indent=indent or -1).decode().translate(_ESCAPED)
+    return _escaped(msgspec.json.format(document, indent=indent or -1).decode())

@@ -1,13 +1,12 @@
 """Prints the objects of access control, as aligned text or as JSON."""
 
 import base64
-import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from registry.cli.acl.objects import Fields
 from registry.cli.command import FORMAT, Invocation
-from registry.cli.output import one_line, print_json
+from registry.cli.output import one_line, print_json, say_lines
 from registry.values.text.goflags import switch
 
 #: Formats an ACL object as lines. The second argument has the extra fields that -meta shows.
@@ -22,8 +21,9 @@ def show(call: Invocation, rendered: Fields | Sequence[Fields], describe: Descri
     if call.wants_json:
         print_json(rendered)
         return
-    for each in [rendered] if isinstance(rendered, dict) else rendered:
-        print("\n".join(describe(each, _meta(each) if call.flags.values.get("meta") else {})))
+    with_meta = call.flags.values.get("meta")
+    listed = [rendered] if isinstance(rendered, dict) else rendered
+    say_lines("\n".join(describe(each, _meta(each) if with_meta else {})) for each in listed)
 
 
 def _meta(fields: Fields) -> dict[str, object]:
@@ -43,7 +43,8 @@ def labelled(values: Mapping[str, object], width: int = 14) -> list[str]:
     """Format "Label: value" lines, with the values at column `width`. None values are skipped."""
     return [
         one_line(
-            f"{label + ': ':<{width}}{json.dumps(value) if isinstance(value, bool) else value}"
+            f"{label}: ".ljust(width)
+            + (str(value).lower() if isinstance(value, bool) else str(value))
         )
         for label, value in values.items()
         if value is not None

@@ -15,7 +15,7 @@ from registry.cli.command import (
     fails_as,
     read_data,
 )
-from registry.cli.output import one_line, print_json, say_bytes, warn
+from registry.cli.output import one_line, print_json, say_bytes, say_lines, warn
 from registry.client import Response, key_path
 from registry.values.text.goflags import Flag, switch, unsigned
 from registry.values.text.quote import quote
@@ -103,8 +103,7 @@ def get(call: Invocation) -> None:
         if call.wants_json:
             print_json(names)
             return
-        for name in names:
-            print(name)
+        say_lines(names)
         return
     entries = _query(call, key, {"recurse": call["recurse"]})
     if not entries and not call["recurse"]:
@@ -112,15 +111,17 @@ def get(call: Invocation) -> None:
     if call.wants_json:
         print_json(entries if call["recurse"] else entries[0])
         return
-    for number, entry in enumerate(entries):
-        encoded = entry["Value"] or ""
-        value = encoded.encode() if call["base64"] else base64.b64decode(encoded)
-        if call["detailed"]:
+    convert = str.encode if call["base64"] else base64.b64decode
+    values = ((entry, convert(entry["Value"] or "")) for entry in entries)
+    if call["detailed"]:
+        for number, (entry, value) in enumerate(values):
             if number:
                 print()
             _print_detailed(entry, value)
-        else:
-            say_bytes(entry["Key"].encode() + b":" + value if call["recurse"] else value)
+    elif call["recurse"]:
+        say_bytes(*(entry["Key"].encode() + b":" + value for entry, value in values))
+    else:
+        say_bytes(*(value for _, value in values))
 
 
 def _print_detailed(entry: dict[str, Any], value: bytes) -> None:

@@ -28,6 +28,8 @@ _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 def plain(text: str) -> str:
     """Return the text as one line, with control and invisible characters escaped."""
+    if text.isprintable():
+        return text
     return "".join(
         each if each.isprintable() else each.encode("unicode_escape").decode() for each in text
     )
@@ -48,7 +50,10 @@ def check_title(name: str, check_id: str) -> str:
 def say(line: str, style: str = "", last_column: int = _HANG) -> None:
     """Print a line as `plain` text. On a terminal it has this style, and is wrapped at spaces."""
     parts = [plain(line)]
-    if sys.stdout.isatty() and len(parts[0]) > (width := shutil.get_terminal_size().columns):
+    if not sys.stdout.isatty():
+        sys.stdout.write(f"{parts[0]}\n")
+        return
+    if len(parts[0]) > (width := shutil.get_terminal_size().columns):
         hang = " " * (last_column if width - last_column >= _COLUMN_WIDTH_MIN else _HANG)
         parts = textwrap.wrap(
             parts[0], width, subsequent_indent=hang, break_long_words=False, break_on_hyphens=False

@@ -130,7 +130,8 @@ def check_state(check: Check, past: CheckPast) -> CheckState:
 
 def deciding_first(checks: Iterable[CheckState]) -> list[CheckState]:
     """Sort the checks of an instance or node: maintenance, then the worst, then the oldest."""
-    checks = list(checks)
+    if len(checks := list(checks)) < 2:
+        return checks
     has_failed = any(each.status == CRITICAL for each in checks)
     return sorted(
         checks,
