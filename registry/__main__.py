@@ -37,11 +37,12 @@ def main() -> int:
         from registry.runtime.network_defaults import keep_all_sockets_alive
 
         keep_all_sockets_alive()
-        from registry.runtime.plugin_logs import guard_library_logs
-        from registry.runtime.process_guards import guard_loop_policy, guard_process
+        from registry.runtime.before_plugins import before_plugins
 
-        guard_process()
-        guard_library_logs()
+        if is_agent:
+            _guard_against_plugins()
+        else:
+            before_plugins(_guard_against_plugins)
         from registry.cli.main import main as run
     except KeyboardInterrupt:
         return 130
@@ -49,6 +50,7 @@ def main() -> int:
         from registry.agent.process.own_loggers import release, separate_loggers, take_early_records
         from registry.agent.process.signals import reset_signals_in_forks
         from registry.runtime import start_state
+        from registry.runtime.process_guards import guard_loop_policy
 
         start_state.remember()
         separate_loggers()
@@ -63,6 +65,14 @@ def main() -> int:
             if is_agent:  # a plugin's warning may explain why the start has failed
                 release(take_early_records())
     return run()
+
+
+def _guard_against_plugins() -> None:
+    from registry.runtime.plugin_logs import guard_library_logs
+    from registry.runtime.process_guards import guard_process
+
+    guard_process()
+    guard_library_logs()
 
 
 def _report_unraisable(error: sys.UnraisableHookArgs) -> None:

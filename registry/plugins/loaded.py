@@ -23,6 +23,7 @@ from registry.plugins.invoker import Bulkhead
 from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.settings import PluginSelection
 from registry.plugins.threads import CLOSE_LIMIT_S
+from registry.runtime.before_plugins import prepare_for_plugins
 from registry.values.reporting.publisher import Publisher
 
 logger = logging.getLogger("registry.plugins")
@@ -70,6 +71,7 @@ class LoadedPlugins:
         Raises `ConfigError` if a plugin directory does not exist, or if the selection names an
         unknown plugin. If a plugin fails to load, the error is only recorded.
         """
+        prepare_for_plugins()
         plugins = cls()
         wanted = selection or PluginSelection()
         for name, plugin in builtins.items():
