@@ -5,8 +5,10 @@ To install a plugin, pip replaces a package that the agent needs, and only print
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import cache
-from importlib.metadata import Distribution, distributions
+from functools import cache, cached_property
+from importlib.metadata import Distribution, PackageMetadata, distributions
+from os import PathLike
+from typing import Any, override
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
@@ -14,6 +16,27 @@ from packaging.utils import canonicalize_name
 _AGENT = "registry-agent"
 #: The agent uses the packages of this extra whenever they are installed.
 _OPTIONAL = "grpc"
+
+
+class _Package(Distribution):
+    """An installed package. `Distribution` would parse its whole README for each attribute."""
+
+    def __init__(self, found: Distribution) -> None:
+        self._found = found
+
+    @override
+    def read_text(self, filename: str) -> str | None:
+        text = self._found.read_text(filename)
+        return text.partition("\n\n")[0] if text and filename == "METADATA" else text
+
+    @override
+    def locate_file(self, path: str | PathLike[str]) -> Any:
+        return self._found.locate_file(path)
+
+    @cached_property
+    @override
+    def metadata(self) -> PackageMetadata:
+        return super().metadata
 
 
 @cache
@@ -45,7 +68,7 @@ def unmet_requirements(packages: frozenset[str]) -> list[str]:
 
 
 def _installed(name: str) -> Distribution | None:
-    return next(filter(_is_readable, distributions(name=name)), None)
+    return next(filter(_is_readable, map(_Package, distributions(name=name))), None)
 
 
 def _is_readable(package: Distribution) -> bool:
@@ -78,7 +101,7 @@ def _conflict(needed: Requirement, found: Distribution) -> str:
     """Name the installed version, and the packages whose requirements explain it."""
     pins = {
         _needs(package, other)
-        for package in filter(_is_readable, distributions())
+        for package in filter(_is_readable, map(_Package, distributions()))
         for other in _requirements(package, ["", *package.metadata.get_all("Provides-Extra", ())])
         if canonicalize_name(other.name) == canonicalize_name(needed.name)
         and _allows(other, found)
