@@ -45,6 +45,7 @@ Render = Callable[[WatchDefinition, Any], Awaitable[bytes]]
 class Watch:
     """A valid watch with its handler, and what the handler has received."""
 
+    name: str  # from `_named`
     definition: WatchDefinition
     delivery: Delivery
     read_streak: FailureStreak
@@ -97,11 +98,11 @@ class Watches:
         """Run the watches from `prepare`. Only new watches call their handler right away."""
         watches: dict[str, Watch] = {}
         old_events = self._old_events()
-        names = _named([each.definition for each in prepared])
-        for (name, definition), new in zip(names, prepared, strict=True):
+        for new in prepared:
+            name = new.name
             watches[name] = self._watches.get(name, new)
             if name not in self._watches:
-                new.seen_events = SeenEvents(old_events if definition.type == "event" else ())
+                new.seen_events = SeenEvents(old_events if new.definition.type == "event" else ())
             elif watches[name] is not new:
                 watches[name].delivery.replace_handler(new.delivery.handle)
         for name in self._watches.keys() - watches.keys():
@@ -149,13 +150,15 @@ class Watches:
     ) -> list[Watch]:
         """Create watches without running them. Raises `ConfigError`.
 
-        With `keeps_handlers`, an unchanged watch keeps a plugin's handler unless that has failed.
+        An unchanged watch keeps a built-in handler. With `keeps_handlers`, it also keeps a plugin's
+        handler unless that has failed.
         """
         made: list[Watch] = []
         for name, each in _named(definitions):
             running = self._watches.get(name)
-            is_kept = keeps_handlers and each.plugin_handler
-            if is_kept and running and not running.delivery.has_failed:
+            if running and (
+                not each.plugin_handler or (keeps_handlers and not running.delivery.has_failed)
+            ):
                 made.append(running)
                 continue
             # In a thread, because it waits until a plugin has created its handler.
@@ -169,7 +172,7 @@ class Watches:
             elif isinstance(handle, ExecHandler):
                 handle.scripts = self._facade.local.runs.scripts
             delivery = Delivery(each, handle, self._facade.local.clock, self._new_streak())
-            made.append(Watch(each, delivery, self._new_streak()))
+            made.append(Watch(name, each, delivery, self._new_streak()))
         return made
 
     def _new_streak(self) -> FailureStreak:
