@@ -42,10 +42,10 @@ from registry.config.definition_rules import with_minimums
 from registry.config.edits import edits
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, FileFault, Unreadable
-from registry.config.formats import FORMATS
 from registry.config.loading import (
     LoadedConfig,
     file_formats,
+    in_builtin_formats,
 )
 from registry.config.log_levels import level_of
 from registry.config.protections import Protections
@@ -386,11 +386,7 @@ class Reloader:
         A plugin's parser may depend on more than the text, so only an automatic reload skips it.
         """
         versions = self.loaded.files.versions
-        if after_edit:
-            return versions
-        if format := self._flags.config_format:
-            return versions if f".{format}" in FORMATS else {}
-        return {name: it for name, it in versions.items() if name.lower().endswith((*FORMATS,))}
+        return versions if after_edit else in_builtin_formats(self._flags, versions)
 
     def _validator(self, config: AgentConfig) -> DefinitionValidator:
         # Copy the records first, because `validate_files` calls this outside the event loop.

@@ -29,6 +29,7 @@ from registry.config.loading import (
     PACKAGES,
     Examination,
     LoadedConfig,
+    Parsed,
     examine_sources,
     file_formats,
     located,
@@ -37,7 +38,7 @@ from registry.config.loading import (
 from registry.config.protections import lost_protections, protections_error
 from registry.config.validation_report import Finding, Verdict, of_warning
 from registry.errors import ConfigError, StorageError, escape_bytes
-from registry.http.watch_data import filter_error
+from registry.http.watch_filters import filter_error
 from registry.plugins import Plugins
 from registry.plugins.isolation import IsolatedCheckType
 
@@ -74,11 +75,13 @@ def validate_paths(
         config_format=config_format,
         plugin_dirs=tuple(plugin_dirs),
     )
+    parsed: Parsed = {}
     try:
-        with closing(load_plugins(flags, builtins.load(), skips_absent=True)) as plugins:
+        plugins = load_plugins(flags, builtins.load(), skips_absent=True, parsed=parsed)
+        with closing(plugins):
             formats = file_formats(plugins)
             rejected = ErrorCollector()
-            read = list(read_paths(flags.paths, config_format, formats, rejected))
+            read = list(read_paths(flags.paths, config_format, formats, rejected, parsed))
             last_good = stored_versions(flags, formats, read) or {}
             lost = lost_settings(flags.paths, read, last_good)
             ErrorCollector(list(lost.values())).raise_any()
@@ -208,7 +211,7 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
 def _examine_plugins(examination: Examination, plugins: Plugins) -> list[Finding]:
     """Add an error for each plugin that cannot be loaded. Return their other faults as warnings."""
     if examination.is_finalized:  # otherwise the plugins have not got their settings
-        plugins.collect_all()
+        plugins.collect_of_third_parties()
     broken = plugins.load_errors()
     examination.errors.found += broken.values()
     return [

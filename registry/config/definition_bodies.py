@@ -4,7 +4,7 @@ The service transforms of plugins receive and return such bodies.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -14,9 +14,11 @@ from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
 from registry.errors import ConfigError, Rejected
 from registry.hooks import CheckType
-from registry.plugins.isolation import IsolatedTransform
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.api_names import api_name
+
+if TYPE_CHECKING:
+    from registry.plugins.isolation import IsolatedTransform
 
 _DEFAULTS = CheckDefinition()
 

@@ -206,13 +206,17 @@ def with_minimums(
 
     `name` identifies the check in the warnings; by default its id or name.
     """
-    name = name or f"check {check.id or check.name!r}"
     warnings = []
-    for key, least in (
-        ("interval", CHECK_INTERVAL_NS_MIN),
-        ("deregister_critical_service_after", config.check_deregister_interval_min_ns),
+    for key, given, least in (
+        ("interval", check.interval_ns, CHECK_INTERVAL_NS_MIN),
+        (
+            "deregister_critical_service_after",
+            check.deregister_critical_service_after_ns,
+            config.check_deregister_interval_min_ns,
+        ),
     ):
-        if 0 < (given := getattr(check, f"{key}_ns")) < least:
+        if 0 < given < least:
+            name = name or f"check {check.id or check.name!r}"
             raised: dict[str, Any] = {f"{key}_ns": least}
             check = msgspec.structs.replace(check, **raised)
             before = format_duration(given)

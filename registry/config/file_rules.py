@@ -1,7 +1,7 @@
 """What the agent demands of a file in any format, before it looks at the keys."""
 
+import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ KEYS_MAX: Final = 10_000  # in one object
 #: Each error costs a search for a similar name, so the rest of such a file is not examined.
 ERRORS_MAX: Final = 100
 
+_READING: Final = os.O_RDONLY | getattr(os, "O_BINARY", 0)  # Windows would change line ends
 _TOO_LARGE: Final = "move it out of the configuration, or divide it"
 _TOO_MANY: Final = f"the file has over {VALUES_MAX} values or lines; {_TOO_LARGE}"
 #: The keys whose values are names too.
@@ -30,21 +31,27 @@ class Unclear(ConfigError):
     """A file can be read, but probably not as it was meant. It is refused unless it has run."""
 
 
-def read_text(path: Path) -> str:
+def read_text(path: str | Path) -> str:
     """Return the text of a file. Raises `ConfigError` and `OSError`."""
-    with path.open("rb") as file:
+    descriptor = os.open(path, _READING)  # a file object would cost more than the reading
+    try:
+        data = b""
         # Not one read: Python would allocate the whole limit for each small file.
-        if len(data := file.read(1 << 16)) == 1 << 16:
-            data += file.read(BYTES_MAX)
+        while len(data) <= BYTES_MAX and (part := os.read(descriptor, max(1 << 16, len(data)))):
+            data += part
+    finally:
+        os.close(descriptor)
     return decoded(path, data)
 
 
-def decoded(path: Path, data: bytes) -> str:
+def decoded(path: str | Path, data: bytes) -> str:
     """Return the text of a file's content. Raises `ConfigError`."""
     if len(data) > BYTES_MAX:
         raise ConfigError(f"the file has over {BYTES_MAX >> 20} MiB; {_TOO_LARGE}", file=str(path))
-    with _located(path, ConfigError):
+    try:
         return file_text(data)
+    except InvalidText as error:
+        raise _located(error, path) from None
 
 
 def parse(path: Path, text: str, load: Load) -> Mapping[str, Any]:
@@ -54,8 +61,10 @@ def parse(path: Path, text: str, load: Load) -> Mapping[str, Any]:
     try:
         mapping = load(path, text)
     except ConfigError as error:
-        with _located(path, ConfigError):
+        try:
             validate_intact(text)  # that is the cause, and the syntax error only its effect
+        except InvalidText as cause:
+            raise _located(cause, path) from None
         hint = invisible_hint(text, file_and_line(error.file or "")[1])
         if hint and hint not in error.reason:
             raise ConfigError(error.reason + hint, file=error.file, field=error.field) from None
@@ -73,11 +82,13 @@ def parse(path: Path, text: str, load: Load) -> Mapping[str, Any]:
 
 def validate_meaning(path: Path, text: str, load: Load, mapping: Mapping[str, Any]) -> None:
     """Raise `Unclear` if `mapping`, the result of `parse`, may not be what the text means."""
-    with _located(path, Unclear):
+    try:
         validate_intact(text)
         if load is load_hcl:
             validate_clear(text)
         validate_names(text, _names(mapping))
+    except InvalidText as error:
+        raise _located(error, path, Unclear) from None
 
 
 def parse_new(path: Path, text: str, load: Load) -> Mapping[str, Any]:
@@ -87,12 +98,10 @@ def parse_new(path: Path, text: str, load: Load) -> Mapping[str, Any]:
     return mapping
 
 
-@contextmanager
-def _located(path: Path, kind: type[ConfigError]) -> Iterator[None]:
-    try:
-        yield
-    except InvalidText as error:
-        raise kind(error.reason, file=f"{path}:{error.line}") from None
+def _located(
+    error: InvalidText, path: str | Path, kind: type[ConfigError] = ConfigError
+) -> ConfigError:
+    return kind(error.reason, file=f"{path}:{error.line}")
 
 
 def _containers(mapping: Mapping[str, Any]) -> Iterator[tuple[int, Any]]:

@@ -2,11 +2,13 @@
 
 import enum
 import hashlib
+import os
 import stat
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from operator import attrgetter
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -16,9 +18,8 @@ from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.file_rules import ERRORS_MAX, parse, read_text, validate_meaning
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
-from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES
+from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES, entry_prefix
 from registry.errors import ConfigError, closest_name, escape_bytes
-from registry.hooks import CheckType
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.suffixes import format_suffix
 
@@ -61,9 +62,7 @@ class ConfigSource(msgspec.Struct, frozen=True):
     is_clean: bool = False
     #: What was found out about this text before, so that an edit costs only the edited file.
     lines: dict[str, int | None] = msgspec.field(default_factory=dict)
-    services: dict[str, tuple[list[CheckType], ServiceDefinition]] = msgspec.field(
-        default_factory=dict
-    )
+    results: dict[tuple[str, str], tuple[object, Any]] = msgspec.field(default_factory=dict)
 
     @property
     def digest(self) -> str:
@@ -76,6 +75,16 @@ class ConfigSource(msgspec.Struct, frozen=True):
             self.lines[path] = line_of(self.text, path)
         line = self.lines.get(path)
         return escape_bytes(f"{self.name}:{line}" if line else self.name)
+
+    def result[T](self, step: str, where: str, inputs: object, compute: Callable[[], T]) -> T:
+        """Return what a step makes of the definition at `where`.
+
+        It is computed again only if `inputs`, all that it depends on besides the text, differ.
+        """
+        known = self.results.get((step, where))
+        if known is None or known[0] != inputs:
+            known = self.results[step, where] = inputs, compute()
+        return cast("T", known[1])
 
     def written(self) -> dict[str, Any]:
         """Return the values of its keys by path, without definitions."""
@@ -186,33 +195,33 @@ def read_paths(
             errors.add(Unreadable.from_error(error))
             yield placeholder(given, Content.UNREADABLE)
             continue
-        for path in files:
-            load = formats[f".{config_format}" if config_format else format_suffix(path)]
-            yield _read_file(path, load, errors, known.get(str(path)))
+        for name in files:
+            load = formats[f".{config_format}" if config_format else format_suffix(name)]
+            yield _read_file(name, load, errors, known.get(name))
 
 
 def _read_file(
-    path: Path, load: Load, errors: ErrorCollector, known: ConfigSource | None
+    name: str, load: Load, errors: ErrorCollector, known: ConfigSource | None
 ) -> ConfigSource:
     text = ""
     before = len(errors.found)
     try:
-        text = _read_text(path)
+        text = _read_text(name)
         if known and known.is_clean and known.text == text:
-            return replace(known, is_last_good=False)
-        mapping = parse(path, text, load) if text else {}
+            return replace(known, is_last_good=False) if known.is_last_good else known
+        mapping = parse(Path(name), text, load) if text else {}
     except ConfigError as error:
         errors.found += map(Unreadable.from_error, error.errors)
-        return placeholder(str(path), Content.EMPTY if text.isspace() else Content.UNREADABLE, text)
+        return placeholder(name, Content.EMPTY if text.isspace() else Content.UNREADABLE, text)
     if not text.strip():
-        return placeholder(str(path), Content.EMPTY, text)
+        return placeholder(name, Content.EMPTY, text)
     with errors.collect():
-        validate_meaning(path, text, load, mapping)
-    source = read_source(str(path), text, mapping, errors)
+        validate_meaning(Path(name), text, load, mapping)
+    source = read_source(name, text, mapping, errors)
     return replace(source, is_file=True, is_clean=len(errors.found) == before)
 
 
-def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
+def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[str]:
     """Yield the file `given`, or the files of that directory. None allows any suffix."""
     if not given:
         raise ConfigError("the path is empty", field="-config-dir or -config-file")
@@ -233,36 +242,42 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[Path]:
         if format_suffix(path) in PLUGIN_SUFFIXES:
             reason += f"; {PLUGIN_REMEDY}"
         raise ConfigError(reason, file=given)
-    yield path
+    yield str(path)
 
 
-def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[Path]:
-    """Yield files by name, also broken links and other entries whose reading raises an error."""
-    for path in sorted(directory.iterdir(), key=str):
-        if path.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
+def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[str]:
+    """Yield files by name, also broken links and other entries whose reading raises an error.
+
+    Each edit lists all files, so this makes no `Path`, and usually no system call, for a file.
+    """
+    prefix = entry_prefix(directory)
+    with os.scandir(directory) as listing:
+        entries = sorted(listing, key=attrgetter("name"))
+    for entry in entries:
+        if entry.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
             continue
-        if suffixes is not None and format_suffix(path) not in suffixes:
-            continue
-        try:
-            # Not `is_file`, which returns False if the permission is missing.
-            is_file = stat.S_ISREG(path.stat().st_mode)
-        except FileNotFoundError:
-            directory.stat()  # raises if the whole directory has moved, which deletes no file
-            is_file = path.is_symlink()
-        except OSError:
-            is_file = True
-        if is_file:
-            yield path
+        if (suffixes is None or format_suffix(entry.name) in suffixes) and _is_file(entry):
+            yield prefix + entry.name
 
 
-def _read_text(path: Path) -> str:
+def _is_file(entry: os.DirEntry[str]) -> bool:
     try:
-        return read_text(path)
+        return entry.is_file() or stat.S_ISREG(entry.stat().st_mode)
+    except FileNotFoundError:
+        os.stat(os.path.dirname(entry))  # raises if the directory has moved, which deletes no file
+        return entry.is_symlink()
+    except OSError:
+        return True
+
+
+def _read_text(name: str) -> str:
+    try:
+        return read_text(name)
     except OSError as error:
         reason = _reason(error)
-        if isinstance(error, FileNotFoundError) and path.is_symlink():
-            reason = f"broken symbolic link to {path.readlink()}; put the file itself here"
-        raise ConfigError(reason, file=str(path)) from None
+        if isinstance(error, FileNotFoundError) and os.path.islink(name):
+            reason = f"broken symbolic link to {os.readlink(name)}; put the file itself here"
+        raise ConfigError(reason, file=name) from None
 
 
 def _reason(error: OSError) -> str:

@@ -8,8 +8,8 @@ merged and the result is validated. A failed load changes nothing.
 
 import re
 import socket
-from collections.abc import Iterator, Mapping, Sequence
-from functools import cache
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from itertools import product
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from registry.config import auto_config
 from registry.config.address_templates import HostInterfaces
-from registry.config.definition_bodies import service_body, transformed_now
+from registry.config.definition_bodies import transformed_now
 from registry.config.definition_reader import read_check, read_service, read_watch
 from registry.config.definition_rules import (
     DefinitionRefused,
@@ -45,7 +45,7 @@ from registry.config.files import (
 )
 from registry.config.finalize import HostFacts, finalize
 from registry.config.flags import COMMAND_LINE, AgentFlags, parse_agent_flags
-from registry.config.formats import FORMATS, Load, load_hcl, load_json
+from registry.config.formats import FORMATS, Load, load_hcl
 from registry.config.former_names import spellings, with_new_names
 from registry.config.merging import flattened, merged, overlaid
 from registry.config.protections import (
@@ -71,12 +71,14 @@ from registry.plugins.hook_finding import HOOK_NAMES
 from registry.plugins.settings import PluginSelection
 from registry.values.catalog import fold
 from registry.values.definitions import CheckDefinition, ServiceDefinition, WatchDefinition
-from registry.values.text.suffixes import format_suffix
 
 #: Names of sources that are not files.
 _DEV, _HCL = "-dev", "-hcl"
 #: The subject of a finding about an unmet requirement.
 PACKAGES = "installed packages"
+
+#: Files by name that need no parsing while their texts are the same.
+Parsed = dict[str, ConfigSource]
 
 
 class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -261,43 +263,35 @@ def read_definitions(
     return _Definitions(loaded, plugins).read(sources, errors)
 
 
-def read_service_bodies(
-    path: Path, text: str, plugins: Plugins | None = None
-) -> list[dict[str, Any]]:
-    """Return each service of one file as a body of `PUT /v1/agent/service/register`, in order.
-
-    Raises `ConfigError` that names file, line and key.
-    """
-    load = file_formats(plugins).get(format_suffix(path), load_json)
-    errors = ErrorCollector()
-    source = read_source(str(path), text, parse_new(path, text, load), errors)
-    errors.raise_any()
-    types = plugins.check_types() if plugins else []
-    try:
-        return [
-            service_body(read_service(given, source="file", where=where, check_types=types), types)
-            for where, given in source.decoded.definitions["services"]
-        ]
-    except InvalidKey as error:
-        raise source.located(error) from None
-
-
 def file_formats(plugins: Plugins | None) -> dict[str, Load]:
     """Return file readers by suffix, built-in ones and those of plugins."""
     of_plugins = plugins.definition_sources() if plugins else []
     return FORMATS | {entry.suffix: entry.load for entry in of_plugins}
 
 
-def plugin_selection(flags: AgentFlags, formats: Mapping[str, Load] = FORMATS) -> PluginSelection:
+def plugin_selection(
+    flags: AgentFlags, formats: Mapping[str, Load] = FORMATS, parsed: Parsed | None = None
+) -> PluginSelection:
     """Return the plugins that the configuration files select.
 
     At the start no plugin is loaded yet, because plugins may add file formats. Files in such
     formats are skipped then. Errors in files are ignored here and reported when the configuration
-    is loaded.
+    is loaded. This uses the files in `parsed`, and adds to them.
     """
     if flags.config_format and f".{flags.config_format}" not in formats:
         flags = replace(flags, paths=(), config_format="")
-    return selection_in(read_sources(flags, formats, ErrorCollector()))
+    sources = read_sources(flags, formats, ErrorCollector(), parsed or NONE_KNOWN)
+    if parsed is not None:
+        parsed |= in_builtin_formats(flags, {each.name: each for each in sources if each.is_clean})
+    return selection_in(sources)
+
+
+def in_builtin_formats(flags: AgentFlags, sources: Mapping[str, ConfigSource]) -> Parsed:
+    """Return the files that depend only on their texts. A plugin's parser may depend on more."""
+    if flags.config_format:
+        return dict(sources) if f".{flags.config_format}" in FORMATS else {}
+    suffixes = tuple(FORMATS)
+    return {name: each for name, each in sources.items() if name.lower().endswith(suffixes)}
 
 
 def selection_in(sources: Sequence[ConfigSource]) -> PluginSelection:
@@ -308,7 +302,9 @@ def selection_in(sources: Sequence[ConfigSource]) -> PluginSelection:
     return overlaid(PluginSelection(), section)
 
 
-def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
+def preview_plugin_settings(
+    flags: AgentFlags, plugins: Plugins, parsed: Parsed | None = None
+) -> None:
     """Give the plugins their settings before they help to read the configuration.
 
     The settings can be in a file of a plugin's format. So this reads the built-in formats first,
@@ -316,7 +312,7 @@ def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
     """
     if not plugins.readers_of_settings(*HOOK_NAMES):
         return
-    plugins.preview_settings(plugin_selection(flags).settings)
+    plugins.preview_settings(plugin_selection(flags, FORMATS, parsed).settings)
     formats = file_formats(plugins)
     dependent = {
         source.suffix
@@ -325,8 +321,8 @@ def preview_plugin_settings(flags: AgentFlags, plugins: Plugins) -> None:
     }
     if dependent:
         independent = {suffix: load for suffix, load in formats.items() if suffix not in dependent}
-        plugins.preview_settings(plugin_selection(flags, independent).settings)
-    plugins.preview_settings(plugin_selection(flags, formats).settings)
+        plugins.preview_settings(plugin_selection(flags, independent, parsed).settings)
+    plugins.preview_settings(plugin_selection(flags, formats, parsed).settings)
 
 
 def read_sources(
@@ -436,6 +432,37 @@ def located(sources: Sequence[ConfigSource], error: ConfigError) -> ConfigError:
     return error
 
 
+def valid_service(
+    source: ConfigSource, where: str, mapping: Mapping[str, Any], types: list[CheckType]
+) -> ServiceDefinition:
+    """Return a service of `source` as it is written. Raises `ConfigError`."""
+
+    def read() -> ServiceDefinition:
+        service = read_service(mapping, source="file", where=where, check_types=types)
+        validate_service(service)
+        return service
+
+    return source.result("read", where, types, read)
+
+
+def _valid_check(where: str, mapping: Mapping[str, Any], types: list[CheckType]) -> CheckDefinition:
+    check = read_check(mapping, source="file", where=where, check_types=types)
+    # In a file, a check without a name is named after its id.
+    check = replace(check, name=check.name or check.id)
+    validate_check(check)
+    return check
+
+
+def _with_key(error: ConfigError, where: str) -> ConfigError:
+    """Return the error of the definition at `where`, so that it names a key."""
+    if isinstance(error, DefinitionRefused):
+        invalid = ScriptsOff if isinstance(error, ScriptRefused) else InvalidKey
+        return invalid(where, f"{where}: {error.reason_for_files}")
+    if error.field or error.file or len(error.errors) > 1:
+        return error
+    return InvalidKey(where, error.reason)
+
+
 class _Definitions:
     """Reads the definitions of all sources. If an id repeats, the later one wins with a warning."""
 
@@ -455,8 +482,9 @@ class _Definitions:
 
     def read(self, sources: Sequence[ConfigSource], errors: ErrorCollector) -> LoadedConfig:
         """Return the configuration with the valid definitions. The others go to `errors`."""
+        add = {"services": self._service, "checks": self._check, "watches": self._watch}
         for source in sources:
-            self._add(source, errors)
+            self._add(source, add, errors)
         names = {source.name for source in sources}
         self._findings += files_without_plugin(self._loaded.paths, self._formats, names)
         self._findings += unread_definitions(self._loaded.paths, self._formats, names)
@@ -471,23 +499,18 @@ class _Definitions:
             sources=tuple(each.name for each in sources if each.text and each.name != _HCL),
         )
 
-    def _add(self, source: ConfigSource, errors: ErrorCollector) -> None:
-        add = {"services": self._service, "checks": self._check, "watches": self._watch}
+    def _add(
+        self, source: ConfigSource, add: Mapping[str, Callable[..., None]], errors: ErrorCollector
+    ) -> None:
         before = len(errors.found)
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:
                 if len(errors.found) - before >= ERRORS_MAX:
                     return
-                with errors.collect(source.located):
-                    try:
-                        add[kind](source, where, mapping)
-                    except DefinitionRefused as refused:
-                        invalid = ScriptsOff if isinstance(refused, ScriptRefused) else InvalidKey
-                        raise invalid(where, f"{where}: {refused.reason_for_files}") from None
-                    except ConfigError as error:
-                        if error.field or error.file or len(error.errors) > 1:
-                            raise
-                        raise InvalidKey(where, error.reason) from None
+                try:
+                    add[kind](source, where, mapping)
+                except ConfigError as error:
+                    errors.found += map(source.located, _with_key(error, where).errors)
 
     def _types_for(self, mapping: Mapping[str, Any]) -> list[CheckType]:
         known = self._check_types
@@ -495,32 +518,36 @@ class _Definitions:
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         types = self._types_for(mapping)
-        read_with, given = source.services.get(where, (None, None))
-        if given is None or read_with != types:
-            given = read_service(mapping, source="file", where=where, check_types=types)
-            validate_service(given)
-            source.services[where] = types, given
-        service = transformed_now(self._transforms, given, "file", types)
-        service_id = service.id or service.name
+        given = valid_service(source, where, mapping, types)
+        changed = transformed_now(self._transforms, given, "file", types)
+        inputs = changed, self._loaded.config, source.is_last_good
         place = source.locate(where)
-        subject = f"service {service_id}"
-        name = f"check of service {service.name!r}"
-        checks = tuple(self._finalize_check(source, check, name, place) for check in service.checks)
-        self._warn(service_warnings(service), subject, place)
+        service, warnings = source.result(
+            "finalize", where, inputs, lambda: self._finalize_service(source, changed, place)
+        )
+        service_id = service.id or service.name
+        self._findings += warnings
         self._note("service", service_id, place)
-        self._services[fold(service_id)] = replace(service, checks=checks)
+        self._services[fold(service_id)] = service
         self._untransformed[fold(service_id)] = given
 
+    def _finalize_service(
+        self, source: ConfigSource, service: ServiceDefinition, place: str
+    ) -> tuple[ServiceDefinition, tuple[Finding, ...]]:
+        name = f"check of service {service.name!r}"
+        finalized = [self._finalize_check(source, check, name, place) for check in service.checks]
+        warnings = [each for _, of_check in finalized for each in of_check]
+        subject = f"service {service.id or service.name}"
+        warnings += (of_warning(each, subject, place) for each in service_warnings(service))
+        return replace(service, checks=tuple(check for check, _ in finalized)), tuple(warnings)
+
     def _check(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
-        check = read_check(
-            mapping, source="file", where=where, check_types=self._types_for(mapping)
-        )
-        # In a file, a check without a name is named after its id.
-        check = replace(check, name=check.name or check.id)
-        validate_check(check)
+        types = self._types_for(mapping)
+        check = source.result("read", where, types, lambda: _valid_check(where, mapping, types))
         check_id = check.id or check.name
         place = source.locate(where)
-        check = self._finalize_check(source, check, f"check {check_id!r}", place)
+        check, warnings = self._finalize_check(source, check, f"check {check_id!r}", place)
+        self._findings += warnings
         self._checks[check_id, check.service_id] = check
         self._note("check", check_id, place, check.service_id)
 
@@ -529,21 +556,19 @@ class _Definitions:
             text = "this watch does not run: its handler is unknown, and a plugin cannot be loaded"
             self._warn([text], where, source.locate(where))
             return
-        watch = read_watch(mapping, where=where, handlers=self._handlers)
-        self._places["watch", str(len(self._watches))] = source.locate(where)
+        read = partial(read_watch, mapping, where=where, handlers=self._handlers)
+        watch = source.result("read", where, self._handlers, read)
+        place = self._places["watch", str(len(self._watches))] = source.locate(where)
         self._watches.append(watch)
-        self._findings.append(
-            Finding(Verdict.WORKS, f"watch {watch.type}", "", source.locate(where))
-        )
+        self._findings.append(Finding(Verdict.WORKS, f"watch {watch.type}", "", place))
 
     def _finalize_check(
         self, source: ConfigSource, check: CheckDefinition, name: str, place: str
-    ) -> CheckDefinition:
+    ) -> tuple[CheckDefinition, list[Finding]]:
         if not source.is_last_good:  # there, `DefinitionValidator` replaces a forbidden check
             validate_script_permission(check, "file", self._loaded.config)
         check, warnings = with_minimums(check, self._loaded.config, name)
-        self._warn(warnings, name, place)
-        return check
+        return check, [of_warning(each, name, place) for each in warnings]
 
     def _note(self, kind: Literal["service", "check"], name: str, place: str, *owner: str) -> None:
         """Record a valid definition, and warn if it replaces another."""

@@ -120,11 +120,11 @@ def _by_id(definitions: Sequence[ServiceDefinition | CheckDefinition]) -> dict[s
 def _watches(watches: Sequence[WatchDefinition]) -> dict[str, WatchDefinition]:
     """Key the watches by their type and subject. Duplicates get a number."""
     named: dict[str, WatchDefinition] = {}
+    numbers: dict[str, int] = {}
     for watch in watches:
         base = name = watch.label
-        number = 1
         while name in named:
-            number += 1
+            numbers[base] = number = numbers.get(base, 1) + 1
             name = f"{base} #{number}"
         named[name] = watch
     return named

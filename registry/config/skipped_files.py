@@ -1,5 +1,6 @@
 """Finds files in configuration directories that are not read, but were probably meant to be."""
 
+import os
 import re
 from collections.abc import Collection, Iterator, Sequence
 from functools import cache
@@ -37,8 +38,8 @@ def files_without_plugin(
     """Warn of each YAML or TOML file that is not among `read` because its suffix has no reader."""
     missing = set(PLUGIN_SUFFIXES).difference(suffixes)
     for directory in paths if missing else ():
-        for path in _entries(Path(directory)):
-            if format_suffix(path) in missing and str(path) not in read:
+        for path in _entries(Path(directory), read):
+            if format_suffix(path) in missing:
                 yield _warning(path, PLUGIN_REMEDY)
 
 
@@ -48,9 +49,7 @@ def unread_definitions(
     """Warn of configuration with an unknown suffix, and of definitions in subdirectories."""
     # Resolving every path is slow, and an agent usually has no file to warn of.
     resolved = cache(lambda: {Path(absolute(name)).resolve() for name in (*read, *paths)})
-    for path in (entry for directory in paths for entry in _entries(Path(directory))):
-        if str(path) in read:
-            continue
+    for path in (entry for directory in paths for entry in _entries(Path(directory), read)):
         has_format = format_suffix(path) in suffixes or format_suffix(path) in PLUGIN_SUFFIXES
         if not has_format and _is_configuration(path) and path.resolve() not in resolved():
             yield _warning(path, f"its name must end in {' or '.join(sorted(suffixes))}")
@@ -60,12 +59,19 @@ def unread_definitions(
                 yield _warning(below, "move it up, or give its subdirectory as another -config-dir")
 
 
-def _entries(directory: Path) -> list[Path]:
-    """Return the entries that are not set aside, or nothing if `directory` cannot be listed."""
+def entry_prefix(directory: Path) -> str:
+    """Return what precedes a name in `str(directory / name)`, which is slow for many names."""
+    return str(directory / "_").removesuffix("_")
+
+
+def _entries(directory: Path, read: Collection[str] = ()) -> list[Path]:
+    """Return the entries that are neither `read` nor set aside; none if the listing fails."""
+    prefix = entry_prefix(directory)
     try:
-        return sorted(path for path in directory.iterdir() if not _SET_ASIDE.search(path.name))
+        others = [name for name in os.listdir(directory) if prefix + name not in read]
     except OSError, ValueError:
         return []
+    return [directory / name for name in sorted(others) if not _SET_ASIDE.search(name)]
 
 
 def _is_configuration(path: Path) -> bool:

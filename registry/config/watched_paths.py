@@ -8,7 +8,6 @@ So each link and the file itself are watched, through the directories that conta
 import os
 import stat
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -50,9 +49,8 @@ def watched_paths(
 ) -> WatchedPaths:
     """Return what to watch for these files and directories, as they are now."""
     given = [*paths, *any_suffix]
-    files = [file for path in paths for file in _files(path, suffixes)]
-    files += [file for path in any_suffix for file in _files(path)]
-    links = [file for file in files if os.path.islink(file)]
+    links = [link for path in paths for link in _files(path, suffixes, only_links=True)]
+    links += [link for path in any_suffix for link in _files(path, only_links=True)]
     targets = frozenset(step for path in (*given, *links) for step in _steps(Path(path)))
     directories = _directories(given)
     places = directories | {_place(path) for path in targets - directories}
@@ -74,8 +72,10 @@ def file_versions(path: str, suffixes: Collection[str] | None = None) -> frozens
 def _versions(files: Iterable[str]) -> frozenset[FileVersion]:
     found = set()
     for file in files:
-        with suppress(OSError):
+        try:
             found.add(_version(file))
+        except OSError:
+            continue
     return frozenset(found)
 
 
@@ -90,12 +90,15 @@ def _version(path: str) -> FileVersion:
     return path, status.st_ino, status.st_ctime_ns, status.st_mtime_ns, status.st_size
 
 
-def _files(path: str, suffixes: Collection[str] | None = None) -> list[str]:
+def _files(
+    path: str, suffixes: Collection[str] | None = None, *, only_links: bool = False
+) -> list[str]:
     """Return the paths as strings, which cost an idle agent much less than `Path` objects."""
     endings = "" if suffixes is None else tuple(suffixes)
     try:
         with os.scandir(path) as entries:
-            return [entry.path for entry in entries if entry.name.lower().endswith(endings)]
+            chosen = filter(os.DirEntry.is_symlink, entries) if only_links else entries
+            return [entry.path for entry in chosen if entry.name.lower().endswith(endings)]
     except OSError:
         return [path]
 

@@ -13,26 +13,20 @@ import msgspec
 from registry.agent.api.keys import public_entry
 from registry.agent.local.anti_entropy import catalog_service
 from registry.enums import WatchKind
-from registry.errors import Rejected
 from registry.hooks import UserEvent, WatchData
 from registry.http.endpoints.agent_services import agent_service_object, content_hash
 from registry.http.endpoints.catalog import tags_by_name
 from registry.http.endpoints.kv import entry_json
 from registry.http.reads import matches
 from registry.http.schemas.catalog_objects import (
-    CheckObject,
-    InstanceObject,
-    NodeObject,
-    ServiceNodeObject,
     check_object,
     instance_object,
     node_object,
 )
+from registry.http.watch_filters import compiled_filter
 from registry.plugin_api import Configuration
 from registry.runtime.background import Throttle, in_background
-from registry.server.reading.filters import InvalidFilter, compile_expression, compile_soon
 from registry.values.definitions import WatchDefinition
-from registry.values.text.quote import quote
 from registry.values.watch_types import encode, for_handler, reencode
 
 #: Watch type -> the function that converts one item of the result to its API object.
@@ -42,15 +36,6 @@ _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
     "nodes": node_object,
     "service": instance_object,
     "checks": check_object,
-}
-
-
-#: Watch type -> the API object whose fields the watch's filter can refer to.
-_FILTERED: Mapping[str, type] = {
-    "services": ServiceNodeObject,
-    "nodes": NodeObject,
-    "service": InstanceObject,
-    "checks": CheckObject,
 }
 
 
@@ -108,25 +93,9 @@ def _with_types(encoded: bytes, kind: WatchKind, value: Any) -> WatchData:
     return data
 
 
-def filter_error(watch: WatchDefinition) -> str | None:
-    """Return why the watch's filter is invalid, or None. The watch must have a filter."""
-    try:
-        compile_expression(watch.filter, _FILTERED[watch.type])
-    except InvalidFilter as error:
-        return _invalid(watch, error)
-    return None
-
-
-def _invalid(watch: WatchDefinition, error: InvalidFilter) -> str:
-    return f"invalid filter {quote(watch.filter)}: {error}"
-
-
 async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> tuple[Any, Any]:
     """Return the items that match the watch's filter, and their objects in the API."""
-    try:
-        fits = await compile_soon(watch.filter, _FILTERED[watch.type])
-    except InvalidFilter as error:
-        raise Rejected(_invalid(watch, error)) from None
+    fits = await compiled_filter(watch)
     if watch.type == "services":
         tags = await tags_by_name(items, fits)
         return tags, tags

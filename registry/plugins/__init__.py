@@ -17,6 +17,13 @@ HTTP handler) are wrapped in the same way (`isolation`), and their `results` are
 Start with `Plugins.load`.
 """
 
-from registry.plugins.collection import Plugins
+from typing import TYPE_CHECKING
+
+from registry.runtime.lazy_names import lazy_names
+
+if TYPE_CHECKING:
+    from registry.plugins.collection import Plugins
+else:  # the configuration imports `settings`, also in commands that load no plugin
+    __getattr__ = lazy_names(__name__, {"registry.plugins.collection": ["Plugins"]})
 
 __all__ = ["Plugins"]

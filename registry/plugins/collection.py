@@ -142,6 +142,15 @@ class Plugins(ConfiguredPlugins):
         for kind in isolation.RULES:
             self._collect(kind)
 
+    def collect_of_third_parties(self) -> None:
+        """Like `collect_all`, but skips the hooks that only built-in plugins implement.
+
+        It finds the same errors of other plugins, and spares the imports of most features.
+        """
+        for kind, (hook, _, _) in isolation.RULES.items():
+            if any(each.source != BUILTIN for each in self.records(hook)):
+                self._collect(kind)
+
     def storage_engine(self, name: str) -> hooks.StorageEngine:
         """The engine with this name. Raises `ConfigError` with the known names if there is none."""
         engines = {engine.name: engine for engine in self.storage_engines()}

@@ -89,7 +89,7 @@ def stored_versions(
         texts = dict.fromkeys(_key(each.name) for each in sources if each.is_file)
     versions = {}
     for source in (each for each in sources if _key(each.name) in texts):
-        own_suffix = format_suffix(Path(source.name))
+        own_suffix = format_suffix(source.name)
         suffix = f".{flags.config_format}" if flags.config_format else own_suffix
         text = texts[_key(source.name)]
         version = _version(source, text, formats.get(suffix))

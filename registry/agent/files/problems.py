@@ -100,10 +100,12 @@ class DefinitionValidator:
                 yield stored.check, errors[0]
 
     def watch_errors(self, loaded: LoadedConfig) -> Iterator[ConfigError]:
-        running = set(map(repr, self.running_watches))  # definitions are not hashable
+        # Definitions are not hashable. Those of an unchanged file are the same objects.
+        same = set(map(id, self.running_watches)).intersection(map(id, loaded.watches))
+        others = {repr(each) for each in self.running_watches if id(each) not in same}
         for number, watch in enumerate(loaded.watches):
             try:
-                if repr(watch) not in running:
+                if id(watch) not in same and repr(watch) not in others:
                     make_handler(watch, self.plugins)
             except ConfigError as error:
                 place = loaded.places["watch", str(number)]

@@ -222,7 +222,7 @@ class FileSelection:
                     valid.definitions[kind].append((where, mapping))
                 elif kind == "checks":  # without it, its service would count as healthy
                     valid.definitions[kind].append((where, _critical(mapping, version, where)))
-        return replace(version, decoded=valid, is_partial=True, is_clean=False)
+        return replace(version, decoded=valid, is_partial=True, is_clean=False, results={})
 
     def _versions(self, errors: Iterable[ConfigError]) -> Iterator[ConfigSource]:
         """Yield the sources, with the last good version in place of each faulty file."""

@@ -112,7 +112,7 @@ def listed_check(service: SourcedService, service_id: str) -> CheckDefinition | 
 
 def complete_check(definition: CheckDefinition, config: AgentConfig) -> CheckDefinition:
     """Fill in the check's id, and raise durations that are too short to their minimum."""
-    with_id = replace(definition, id=definition.id or definition.name)
+    with_id = definition if definition.id else replace(definition, id=definition.name)
     complete, warnings = with_minimums(with_id, config)
     for warning in warnings:
         logger.warning("%s", warning)

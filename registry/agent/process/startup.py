@@ -14,10 +14,12 @@ from registry.agent.files.selection import FileSelection
 from registry.agent.process.host import host_errors
 from registry.agent.storage_engine import validate_storage_engine
 from registry.config.error_collector import ErrorCollector
+from registry.config.files import NONE_KNOWN, ConfigSource
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load
 from registry.config.loading import (
     LoadedConfig,
+    Parsed,
     file_formats,
     load_flags,
     plugin_selection,
@@ -51,27 +53,33 @@ def read_startup(arguments: Sequence[str], builtins: Mapping[str, object]) -> Ag
     Raises `ConfigError` with all errors, or `registry.values.text.goflags.HelpWanted`.
     """
     flags = parse_agent_flags(arguments)
-    plugins = load_plugins(flags, builtins)
-    loaded = prepare(flags, plugins)
+    parsed: Parsed = {}
+    plugins = load_plugins(flags, builtins, parsed=parsed)
+    loaded = prepare(flags, plugins, parsed)
     return AgentStartup(flags, plugins, loaded)
 
 
 def load_plugins(
-    flags: AgentFlags, builtins: Mapping[str, object], *, skips_absent: bool = False
+    flags: AgentFlags,
+    builtins: Mapping[str, object],
+    *,
+    skips_absent: bool = False,
+    parsed: Parsed | None = None,
 ) -> Plugins:
     """Load the plugins that the flags and the configuration files select.
 
-    With `skips_absent`, it is no error if this host lacks one of `plugins.dirs`.
+    With `skips_absent`, it is no error if this host lacks one of `plugins.dirs`. The files that
+    this has parsed are added to `parsed`.
     """
 
     def selection(formats: Mapping[str, Load]) -> PluginSelection:
-        selected = plugin_selection(flags, formats)
+        selected = plugin_selection(flags, formats, parsed)
         return selected.without_absent_dirs() if skips_absent else selected
 
     directories = [Path(path) for path in flags.plugin_dirs]
     first = selection(FORMATS)
     plugins = Plugins.load(directories, first, builtins=builtins)
-    preview_plugin_settings(flags, plugins)
+    preview_plugin_settings(flags, plugins, parsed)
     # A file that only a plugin can read, such as YAML, may name further directories.
     formats = file_formats(plugins)
     whole = first if formats == FORMATS else selection(formats)
@@ -79,18 +87,20 @@ def load_plugins(
         directories += first.directories()
         known = len(in_directories(directories))
         plugins.load_found(in_directories([*directories, *whole.directories()])[known:], whole)
-        preview_plugin_settings(flags, plugins)
+        preview_plugin_settings(flags, plugins, parsed)
     return plugins
 
 
-def prepare(flags: AgentFlags, plugins: Plugins) -> LoadedConfig:
+def prepare(
+    flags: AgentFlags, plugins: Plugins, known: Mapping[str, ConfigSource] = NONE_KNOWN
+) -> LoadedConfig:
     """Return the configuration, and apply the plugins' settings.
 
     Raises `ConfigError`, or `ConfigErrors` for several, for everything that would keep this agent
     from starting, as far as this can be checked without opening ports and stores. Raises
     `OtherFormat` for a data directory that this version must not touch.
     """
-    selection = FileSelection(flags, plugins)
+    selection = FileSelection(flags, plugins, known=known)
     try:
         settings = selection.settings()
         if settings.config.data_dir and not settings.config.dev_mode:

@@ -3,15 +3,14 @@
 import asyncio
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Literal, cast
 
 from registry.agent.caller import Caller
 from registry.agent.gossip.pools import Pools
 from registry.agent.process.startup import error_places
 from registry.agent.self_checks.asking import log_engine
 from registry.agent.self_checks.cluster import answers_of_two_sides, separate_servers, two_sides
+from registry.agent.self_checks.declaring import agent_check
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall
@@ -34,17 +33,6 @@ DATACENTER_S = 1.5
 
 #: How long a validator is still reported after it was paused or too busy.
 PAUSE_REPORTED_S = 60.0
-
-
-#: A check as the agent calls it. The caller has the server's token.
-RunCheck = Callable[[Caller], Awaitable[Iterable[Finding]]]
-
-
-def agent_check(
-    *, name: str, run: RunCheck, where: Literal["leader", "server"] = "server"
-) -> SelfCheck:
-    """Return a built-in self-check, which receives a `Caller` in place of a plugin's context."""
-    return SelfCheck(name=name, run=cast("Any", run), where=where)
 
 
 def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:

@@ -15,7 +15,8 @@ from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.pools import Pools
 from registry.agent.process.listening import server_ports
-from registry.agent.self_checks.core import RunCheck, core_checks
+from registry.agent.self_checks.core import core_checks
+from registry.agent.self_checks.declaring import RunCheck
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.agent.self_checks.trial_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
 from registry.agent.upgrades import open_upgrade

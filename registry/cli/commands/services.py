@@ -1,19 +1,14 @@
 """`services register` and `deregister`: with definition files or with flags."""
 
-from collections.abc import Iterator, Set
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
-from registry.cli.commands.plugins import brief_plugin_errors
 from registry.cli.deleting import may_exist
 from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError
-from registry.plugins import Plugins
 from registry.values.text.goflags import Flag, integer, pairs_flag
-from registry.values.text.suffixes import format_suffix
 
 ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
 
@@ -112,35 +107,6 @@ def _tagged_address(name: str, value: str) -> tuple[str, dict[str, Any]]:
 
 
 def _from_files(paths: list[str]) -> list[dict[str, Any]]:
-    """The registration requests for the services in definition files, in order."""
-    from registry.app.plugins import load_all  # imported here: it loads the agent
+    from registry.cli.service_files import registrations  # flags need no parser
 
-    with brief_plugin_errors():
-        plugins = load_all()  # plugins may provide file formats and check types
-        suffixes = {source.suffix for source in plugins.definition_sources()}
-        bodies = [body for path in _files(paths, suffixes) for body in _bodies_of(path, plugins)]
-    if not bodies:
-        raise CommandError(f"Error! No service is defined in: {', '.join(paths)}")
-    return bodies
-
-
-def _bodies_of(path: Path, plugins: Plugins) -> list[dict[str, Any]]:
-    from registry.config.file_rules import read_text
-    from registry.config.loading import read_service_bodies
-
-    try:
-        return read_service_bodies(path, read_text(path), plugins)
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise CommandError(
-            f"Error: config: Open failed on {path}. open {path}: {reason}"
-        ) from error
-
-
-def _files(paths: list[str], suffixes: Set[str]) -> Iterator[Path]:
-    """The given files, and the definition files in the given directories, by name."""
-    for path in map(Path, paths):
-        if path.is_dir():
-            yield from sorted(file for file in path.iterdir() if format_suffix(file) in suffixes)
-        else:
-            yield path
+    return registrations(paths)

@@ -36,7 +36,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    from registry.agent.self_checks.core import agent_check
+    from registry.agent.self_checks.declaring import agent_check
     from registry.features.acl.self_check import LoginCheck, replication
 
     return [

@@ -41,7 +41,7 @@ def registry_http(agent: HttpParts) -> HttpExtension:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    from registry.agent.self_checks.core import agent_check
+    from registry.agent.self_checks.declaring import agent_check
     from registry.features.external_checks.self_check import checks_not_run
 
     return [agent_check(name="external-checks", run=checks_not_run, where="leader")]

@@ -8,7 +8,7 @@ from typing import IO, TYPE_CHECKING, Any, override
 
 from registry.agent.consul_import import ConsulImport, import_hook
 from registry.agent.extensions import AgentExtension, agent_hook
-from registry.config.data_dir import awaits_move, has_consul_run
+from registry.config.data_dir import awaits_move, has_consul_run, own_directory
 from registry.config.loading import LoadedConfig
 from registry.config.validation_report import Finding
 from registry.config.values import AgentConfig
@@ -111,10 +111,13 @@ class _Import(ConsulImport):
 
     @override
     def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
-        from registry.features.from_consul.client.directory import preview
-
-        findings = preview(loaded, plugins)
+        findings = []
         config = loaded.config
+        is_of_consul = config.data_dir and own_directory(config.data_dir) != Path(config.data_dir)
+        if is_of_consul and not config.dev_mode:
+            from registry.features.from_consul.client.directory import preview
+
+            findings += preview(loaded, plugins)
         if config.server and not config.dev_mode and awaits_move(config.data_dir):
             from registry.features.from_consul.server.move import preview_move
 

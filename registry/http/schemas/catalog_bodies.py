@@ -14,7 +14,7 @@ from registry.http.schemas.body_readers import (
     unless_empty,
     unsigned,
 )
-from registry.http.schemas.mesh_settings import CONNECT_KIND, PROXY_KIND
+from registry.http.schemas.mesh_bodies import CONNECT_KIND, PROXY_KIND
 from registry.state.catalog.commands import Deregister, Register
 from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort
 from registry.values.fields.decoding import ListKind, Member, ObjectKind

@@ -1,4 +1,4 @@
-"""Reads and shows the service mesh settings of a service.
+"""Shows the service mesh settings of a service.
 
 Settings are stored under the API's names, however the client spelled them. Some unset settings are
 shown, depending on the endpoint.
@@ -7,9 +7,7 @@ shown, depending on the endpoint.
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
-from registry.http.schemas.body_readers import anything, flag, integer, text
-from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
-from registry.values.proxy_settings import PROXY_SETTINGS, folded
+from registry.values.proxy_settings import PROXY_SETTINGS
 
 #: Mesh settings of a service in an API object, with their fields for `?filter=`.
 ProxySettings = Annotated[dict[str, Any], PROXY_SETTINGS["Proxy"]]
@@ -66,26 +64,3 @@ def _filled(given: Mapping[str, Any], table: Mapping[str, Any]) -> dict[str, Any
         for name, unset in table.items()
         if (value := given.get(name) or unset) is not None
     }
-
-
-_LEAVES: Final = {"text": text, "int": integer, "bool": flag, "any": anything}
-
-
-def _kind_of(name: str) -> Kind:
-    """Return the parser for a type of mesh setting, such as "Proxy" or "int".
-
-    Only `Connect` ignores unknown fields.
-    """
-    if name in _LEAVES:
-        return _LEAVES[name]
-    members = {
-        folded(each.name): Member(each.name, each.as_type(_kind_of, ListKind, MapKind), each.name)
-        for each in PROXY_SETTINGS[name]
-    }
-    return ObjectKind(
-        members, fold=folded, ignores=lambda *_: name == "Connect", type_name="object"
-    )
-
-
-PROXY_KIND: Final = _kind_of("Proxy")
-CONNECT_KIND: Final = _kind_of("Connect")

@@ -17,15 +17,18 @@ from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from registry.errors import ConfigError, Rejected
 from registry.membership.serf.snapshot import SnapshotLog, SnapshotState, SnapshotWrite, replay
 from registry.membership.serf.values import PersistKeyring
 from registry.membership.settings import PoolSettings
-from registry.membership.shell.live_core import LiveCore
 from registry.membership.swim.crypto import KEY_SIZES, Keyring
 from registry.runtime.checksummed_files import checksum, read_checksummed, write_checksummed
 from registry.runtime.private_files import make_private_directory, replace_private_file
+
+if TYPE_CHECKING:
+    from registry.membership.shell.live_core import LiveCore
 
 _UNTRIED = ".untried"
 

@@ -13,6 +13,7 @@ _MARKS: Final = {
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
 }
+_ANY_MARK: Final = tuple(_MARKS)
 _GIT_CRYPT: Final = b"\0GITCRYPT"
 ENCRYPTED_BY_GIT_CRYPT: Final = "the file is encrypted; run `git-crypt unlock` first"
 
@@ -24,7 +25,8 @@ def file_text(
 
     Raises `InvalidText`, a `ValueError` whose message names the line and quotes nothing.
     """
-    encoding = next((name for mark, name in _MARKS.items() if data.startswith(mark)), encoding)
+    if data.startswith(_ANY_MARK):
+        encoding = next(name for mark, name in _MARKS.items() if data.startswith(mark))
     try:
         return data.decode(encoding, errors)
     except UnicodeDecodeError as error:

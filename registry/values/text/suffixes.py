@@ -1,8 +1,8 @@
 """The suffix that tells the format of a configuration file."""
 
-from pathlib import PurePath
+import os
 
 
-def format_suffix(path: PurePath) -> str:
+def format_suffix(path: str | os.PathLike[str]) -> str:
     """Return the suffix in lower case. Skipping `acl.HCL` would turn access control off."""
-    return path.suffix.lower()
+    return os.path.splitext(path)[1].lower()

@@ -8,7 +8,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +16,15 @@ import msgspec
 import pytest
 import watchfiles
 
+from registry import builtins
 from registry.agent.files import rewrites, selection
 from registry.agent.files.last_good import LAST_GOOD_FILE
+from registry.agent.process.startup import read_startup
+from registry.agent.watches import manager
 from registry.app.validation import validate_paths
 from registry.config import files, formats, loading
+from registry.config.error_collector import ErrorCollector
+from registry.config.flags import parse_agent_flags
 from registry.errors import ConfigError
 from registry.runtime.checksummed_files import checksum
 from registry.testing.in_process import agent_in_process
@@ -263,18 +268,19 @@ async def test_a_check_of_a_service_in_another_file(host: Host) -> None:
 async def test_a_directory_that_moves_during_a_reload_deletes_nothing(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    iterdir = Path.iterdir
+    scandir = os.scandir
 
-    def list_and_move(directory: Path) -> list[Path]:
-        found = list(iterdir(directory))
-        if directory == host.files:
-            directory.rename(directory.with_name("away"))
-        return found
+    def list_and_move(directory: str | Path) -> nullcontext[list[os.DirEntry[str]]]:
+        found = list(scandir(directory))
+        if directory == host.files:  # not the watcher, which passes a string
+            host.files.rename(host.files.with_name("away"))
+        return nullcontext(found)
 
     host.write("api", {"service": {"name": "api", "port": 1}})
     async with host.agent() as agent:
-        monkeypatch.setattr(Path, "iterdir", list_and_move)
+        monkeypatch.setattr(os, "scandir", list_and_move)
         await agent.send(RELOAD)
+        monkeypatch.undo()
         assert not host.files.exists()
         assert await ports(agent) == {"api": 1}
 
@@ -570,9 +576,13 @@ async def test_an_unclear_file_that_has_run_loads_until_it_is_edited(host: Host,
         await host.assert_no_start("old.hcl:1: this backslash")
 
 
-async def test_the_work_of_a_reload_grows_with_the_edited_files(host, monkeypatch):
-    calls = Counter[str]()
+@pytest.fixture
+def calls() -> Counter[str]:
+    return Counter()
 
+
+@pytest.fixture
+def count(calls, monkeypatch):
     def count(module: Any, name: str) -> None:
         function = getattr(module, name)
 
@@ -582,6 +592,63 @@ async def test_the_work_of_a_reload_grows_with_the_edited_files(host, monkeypatc
 
         monkeypatch.setattr(module, name, counted)
 
+    return count
+
+
+async def test_a_reload_reads_only_the_definitions_of_edited_files(host, calls, count):
+    def write(number: int, port: int) -> None:
+        service = {"name": f"web-{number}", "port": port}
+        check = {"name": f"check-{number}", "ttl": "1h"}
+        watch = {"type": "key", "key": f"{number}/{port}", "args": ["true"]}
+        host.write(str(number), {"service": service, "check": check, "watches": [watch]})
+
+    for number in range(5):
+        write(number, 1)
+    steps = ("read_service", "service_warnings", "read_check", "read_watch")
+    async with host.agent("-dev", auto_reload_config=False) as agent:
+        for name in steps:
+            count(loading, name)
+        count(manager, "make_handler")
+        write(3, 2)
+        await agent.ok(RELOAD)
+        assert (await ports(agent))["web-3"] == 2
+        assert calls == dict.fromkeys((*steps, "make_handler"), 1)
+
+
+def test_an_unchanged_file_follows_the_edited_settings(host):
+    host.define("web", check={"args": ["true"], "interval": "1h"})
+    flags = parse_agent_flags(["-dev", f"-config-dir={host.files}"])
+    known = {}
+    for allows in True, False, True:
+        host.write("settings", {"enable_local_script_checks": allows})
+        errors = ErrorCollector()
+        sources = loading.read_sources(flags, formats.FORMATS, errors, known)
+        loaded = loading.examine_sources(flags, sources, errors).loaded
+        assert (len(loaded.services), len(errors.found)) == (allows, not allows)
+        known = {each.name: each for each in sources}
+
+
+async def test_a_reload_sees_an_edit_that_keeps_size_and_time(host):
+    host.define("web", 1)
+    path = host.files / "web.json"
+    before = path.stat()
+    async with host.agent("-dev", auto_reload_config=False) as agent:
+        path.write_text(path.read_text().replace("1", "2"))
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        await agent.ok(RELOAD)
+        assert await ports(agent) == {"web": 2}
+
+
+def test_a_start_and_validate_parse_each_file_once(host, calls, count):
+    host.define("web")
+    count(files, "parse")
+    validate_paths([host.files])
+    assert calls == {"parse": 1}
+    read_startup(["-dev", f"-config-dir={host.files}"], builtins.load()).plugins.close()
+    assert calls == {"parse": 2}
+
+
+async def test_the_work_of_a_reload_grows_with_the_edited_files(host, calls, count):
     for number in range(20):
         host.define(f"web-{number}")
     async with host.agent("-dev", auto_reload_config=False) as agent:

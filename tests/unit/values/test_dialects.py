@@ -8,7 +8,7 @@ from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.errors import ConfigError
 from registry.features.mesh.bodies import LENIENT_BODY
 from registry.http.schemas.body_readers import STRICT_BODY, integer
-from registry.http.schemas.mesh_settings import CONNECT_KIND, PROXY_KIND
+from registry.http.schemas.mesh_bodies import CONNECT_KIND, PROXY_KIND
 from registry.values.fields.decoding import Converted, Dialect, Kind, ListKind, Member, ObjectKind
 
 DIALECTS = {

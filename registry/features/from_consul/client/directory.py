@@ -132,12 +132,11 @@ def _keep_registrations(own: Path) -> None:
 def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
     """Return what the next start would import from Consul, and what not. Consul may still run.
 
-    The verdict is `FAILS` for a service that would be lost, and for a check that would not run.
+    The data directory must be Consul's. The verdict is `FAILS` for a service that would be lost,
+    and for a check that would not run.
     """
     source = Path(loaded.config.data_dir)
     own = own_directory(loaded.config.data_dir)
-    if not loaded.config.data_dir or loaded.config.dev_mode or own == source:
-        return []
     try:
         if (pending := _pending(source, own)) is None:
             return []
