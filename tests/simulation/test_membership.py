@@ -5,6 +5,7 @@ runs the large versions: 200 nodes for an hour.
 """
 
 import gc
+import math
 import random
 import statistics
 from functools import partial
@@ -13,7 +14,7 @@ import msgspec
 import pytest
 
 from registry.membership.swim.config import SwimConfig
-from registry.membership.swim.wire import NodeState
+from registry.membership.swim.wire import NodeState, Suspect, encode
 from registry.values.members import MemberStatus
 from support.gossip.gossip_profiles import CONSUL_DEV, SERF_LOCAL
 from support.gossip.swim import SimulatedNode, SwimPool
@@ -115,6 +116,25 @@ def test_a_member_that_pauses_for_a_few_seconds_is_not_declared_dead() -> None:
         assert any(node.sees(name) is NodeState.SUSPECT for node in pool.running)
         pool.unblock(name)
         assert pool.run(10 * SECOND_MS, lambda: none_suspected(pool))
+    assert leaves(pool) == []
+
+
+def test_a_node_that_has_missed_a_refutation_asks_the_suspect() -> None:
+    """The others ignore its outdated accusation, so gossip would never correct it."""
+    pool = grown(5, 60, LAN)
+    pool.streams_fail = True  # no push/pull helps
+    observer, suspect, accuser = (pool.nodes[name] for name in ("n1", "n2", "n3"))
+    accusation = encode(Suspect(suspect.core.incarnation, suspect.name, accuser.name))
+    pool.block(observer.name)
+    suspect.core.receive_packet(accusation, accuser.address, pool.now_ms)
+    pool.run(4 * SECOND_MS)
+    observer.waiting.clear()
+    observer.wakes_ms = math.inf
+    pool.unblock(observer.name)
+    observer.core.receive_packet(accusation, accuser.address, pool.now_ms)
+    pool.run(5 * SECOND_MS)
+    assert observer.sees(suspect.name) is NodeState.SUSPECT
+    assert pool.run(4 * SECOND_MS, lambda: observer.sees(suspect.name) is NodeState.ALIVE)
     assert leaves(pool) == []
 
 

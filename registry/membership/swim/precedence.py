@@ -264,6 +264,17 @@ class Precedence:
         timer = (suspicion.deadline_ms, next(self._ties), entry, suspicion)
         heapq.heappush(self._timers, timer)
 
+    def lingering_suspects(self) -> list[NodeEntry]:
+        """Return the nodes that have been suspects for longer than a real failure takes."""
+        now_ms = self._context.now_ms
+        return [
+            entry
+            for deadline_ms, _, entry, suspicion in self._timers
+            if entry.suspicion is suspicion
+            and deadline_ms == suspicion.deadline_ms
+            and now_ms > suspicion.started_ms + suspicion.limits.certain_ms
+        ]
+
     def postpone(self, by_ms: float) -> None:
         """Give every suspected node `by_ms` more time to refute."""
         self._timers.clear()

@@ -8,8 +8,8 @@ A helper sends a nack if the node does not answer it either. Nacks show that thi
 works and the probed node is probably down. If no nack arrives, this node may be cut off itself.
 
 In a large pool, random probes sometimes find a failed node only after several intervals, and the
-accusers come one by one. So each node does two more things, both at a cost that does not grow with
-the pool:
+accusers come one by one. So each node does three more things, each at a cost that does not grow
+with the pool:
 
 * In each interval it also probes its successor in the ring. So every node is probed in every
   interval, by the nearest live node before it.
@@ -17,6 +17,9 @@ the pool:
   probes the suspect at once: it *challenges* it. So within an interval the suspect gets the
   accusation from several nodes. It either refutes, or has as many accusers as count
   (`registry.membership.swim.suspicion`).
+* In each interval it repeats the accusation to one suspect that *lingers*: the suspicion is older
+  than a real failure needs to be confirmed. Most likely the suspect has refuted long ago, and this
+  node has missed that. No other node would tell it, because they all ignore outdated accusations.
 
 Twice as many probes would accuse twice as many live nodes on a lossy network. The second ping more
 than compensates for that: at 20 % loss, without streams, a probe of a live node fails in 3 % of all
@@ -28,8 +31,8 @@ of probes takes back one step. This is not the health score, which dead nodes ra
 
 Other agents need not support this, because they only see ordinary pings and suspicions.
 
-Source: SWIM, section 4.1; Lifeguard, section IV.A; gossip.md, section 5.1. The second ping, the
-probe of the successor and the challenge are our additions.
+Source: SWIM, section 4.1; Lifeguard, section IV.A; gossip.md, section 5.1. The second ping and
+the three items above are our additions.
 """
 
 from collections.abc import Callable, Iterator
@@ -159,6 +162,17 @@ class Prober:
                     schedule.probe = self._begin(node)
                 if schedule is self._schedules[0]:
                     self._lateness.change(-1)
+                    self._repeat_an_accusation()
+
+    def _repeat_an_accusation(self) -> None:
+        """Send one lingering suspect its accusation. If it is alive, it answers us directly."""
+        context = self._context
+        if not context.is_small_pool and (suspects := self._precedence.lingering_suspects()):
+            node = context.rng.choice(suspects)
+            context.send_all(node.address, [self._accusation(node)])
+
+    def _accusation(self, node: NodeEntry) -> bytes:
+        return encode(Suspect(node.incarnation, node.name, self._context.name))
 
     def postpone(self, by_ms: float) -> None:
         """Our timer was late: extend the deadlines of all running probes, and probe less often."""
@@ -226,7 +240,7 @@ class Prober:
         messages = [encode(self._ping(probe))]
         if node.state is NodeState.SUSPECT:
             # The suspect must learn of the accusation at once, so that it can refute.
-            messages.append(encode(Suspect(node.incarnation, node.name, context.name)))
+            messages.append(self._accusation(node))
         context.send_all(node.address, messages)
 
     def _end(self, probe: Probe) -> None:
