@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping, MutableMapping
-from itertools import compress
+from itertools import compress, islice
 
 from registry.agent.caller import Caller
 from registry.agent.gossip.pools import Pools
@@ -20,6 +20,10 @@ ANSWER_S = 1.0
 
 #: Time limit for a server's answer about its side. A leader may take a second to confirm its role.
 SIDE_ANSWER_S = 1.5
+
+#: How many servers outside the Raft configuration are asked. A real other side has fewer, but any
+#: member of the pool can invent thousands, and dialling them all would block the event loop.
+OUTSIDERS_MAX = 16
 
 
 async def separate_servers(server: Server, pools: Pools, caller: Caller) -> list[Finding]:
@@ -101,7 +105,8 @@ async def answers_of_two_sides(server: Server) -> Mapping[str, PeersAnswer]:
     """Ask all servers for their cluster. Returns the answers by address, or none if they agree."""
     driver = server.driver
     ids = {each.id for each in driver.configuration.servers}
-    ids |= {each.id for each in server.members.servers() if each.status is MemberStatus.ALIVE}
+    alive = (it.id for it in server.members.cached_servers() if it.status is MemberStatus.ALIVE)
+    ids |= set(islice((each for each in alive if each not in ids), OUTSIDERS_MAX))
     asked = await server.peers.ask_each(
         sorted(ids), PeersCall(confirmed=True), limit_s=SIDE_ANSWER_S, here=server.ask
     )

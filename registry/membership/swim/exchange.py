@@ -42,8 +42,9 @@ from registry.membership.swim.wire import (
     encode_push_pull,
 )
 
-#: Nodes to merge in one step, which takes about a millisecond.
-_NODES_PER_STEP = 50
+#: Nodes to merge in one step. With the work of the listeners, ten new nodes take about 3 ms, and
+#: a request waits for one step in each of its turns of the event loop.
+_NODES_PER_STEP = 10
 
 #: How long after a join we check that the peer has accepted us. It needs only milliseconds.
 _CONFIRM_AFTER_MS = 1000
