@@ -29,6 +29,10 @@ KEYS = 100_000
 #: How long the data changes while the memory is monitored.
 CHANGING_S = size(10, 600)
 
+#: From a key press to its result on the screen. A response within 100 ms feels immediate. The page
+#: needs less than a frame for a key; the rest is waiting for frames, and drawing without a GPU.
+KEY_PRESS_MAX_MS = 100
+
 #: Returns the page's age in milliseconds when its first row appears.
 FIRST_ROW = """new Promise((done) => {
   const look = () => document.querySelector("main [role=listitem]")
@@ -114,7 +118,7 @@ def test_filtering_services_is_fast(crowd: AgentProcess, open_window: Callable[.
         expect(services).to_have_count(1)
         return float(page.evaluate("Math.max(0, ...keysMs)"))
 
-    assert_quick("a key press in the filter", 50, search)
+    assert_quick("a key press in the filter", KEY_PRESS_MAX_MS, search)
 
 
 def test_the_search_finds_one_of_all_keys(
