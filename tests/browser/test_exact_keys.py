@@ -250,6 +250,21 @@ def test_a_refusal_is_in_the_words_of_the_console(page, client, problems, flags,
     problems[:] = [each for each in problems if "/v1/kv/refused" not in each]
 
 
+def test_a_refusal_keeps_the_text_that_it_quotes(page, problems):
+    page.goto("kv/quoted?edit=1")
+    page.get_by_role("textbox", name="Value").fill("a")
+    page.route(
+        re.compile(r"/v1/kv/quoted\?.*cas="),
+        lambda route: route.fulfill(status=400, body='"b is a secret: use -secret": add -keep-own'),
+    )
+    save(page)
+    expect(page.get_by_role("dialog")).to_contain_text(
+        '"b is a secret: use -secret": press “Let them keep their own values”'
+    )
+    page.close()
+    problems[:] = [each for each in problems if "/v1/kv/quoted" not in each]
+
+
 def test_the_search_opens_the_exact_name(page, client):
     for name in "web", "web-admin":
         register(client, name)

@@ -8,6 +8,7 @@
   import { followRecoveries } from "./lib/connection.svelte";
   import { askBeforeUnload } from "./lib/draft.svelte";
   import { pulse } from "./lib/pulse.svelte";
+  import { problemText } from "./lib/refusals";
   import { router } from "./lib/router.svelte";
   import type { Api } from "./lib/schema";
   import { languageTag, words } from "./lib/words";
@@ -151,7 +152,7 @@
       {/if}
     {:catch problem}
       <Notice kind="bad" title={t("unreachable")}>
-        <p>{problem.message}</p>
+        <p>{problemText(problem)}</p>
         <button class="button" onclick={() => (start = begin())}>{t("again")}</button>
       </Notice>
     {/await}

@@ -7,7 +7,6 @@ import { prefix } from "./base";
 import { leader, leaderText } from "./leader.svelte";
 import { escaped } from "./paths";
 import { pulse, UNREACHED } from "./pulse.svelte";
-import { inOwnWords } from "./refusals";
 import { router } from "./router.svelte";
 import type { Api } from "./schema";
 import { words } from "./words";
@@ -27,7 +26,7 @@ export interface Answer<T> {
   index: number;
 }
 
-/** An error response. `status` is 0 if no agent answered. */
+/** An error response. `status` is 0 if no agent answered. To show it, use `problemText`. */
 export class ApiError extends Error {
   constructor(
     readonly status: number,
@@ -183,7 +182,7 @@ async function exchange(method: string, target: string, query: Query, init: Requ
   pulse.hear(response);
   if (!response.ok) {
     const text = (await response.text()).trim() || response.statusText || String(response.status);
-    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || inOwnWords(text), response.headers);
+    const problem = new ApiError(response.status, (response.status === FORBIDDEN && denialOf(response)) || text, response.headers);
     if (caller.token?.secret === headers.get(TOKEN_HEADER) && isAclMissing(problem)) {
       // Only the token's own endpoint in the agent's datacenter proves that it is revoked.
       const isProof = target === OWN_TOKEN && !withDatacenter(target, query)["dc"];

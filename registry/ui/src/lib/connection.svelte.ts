@@ -4,6 +4,7 @@ import { untrack } from "svelte";
 import { ApiError, checkLeader, isDenied } from "./api";
 import { leader } from "./leader.svelte";
 import { pulse } from "./pulse.svelte";
+import { problemText } from "./refusals";
 
 /**
  * "stalled": the agent answers, but the cluster does not. "lost": the agent does not answer.
@@ -60,7 +61,7 @@ export function keepCurrent(work: (signal: AbortSignal, report: Report) => Promi
       } catch (problem) {
         if (signal.aborted) return;
         const condition = conditionOf(problem);
-        report(condition, problem instanceof Error ? problem.message : String(problem));
+        report(condition, problemText(problem));
         if (condition === "refused" || condition === "denied") return;
         await pause(RETRY_MS[Math.min(failures++, RETRY_MS.length - 1)]!, signal);
       }

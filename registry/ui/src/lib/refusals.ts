@@ -52,5 +52,15 @@ const REWRITES: [RegExp, Parameters<typeof t>[0] | null][] = [
   [/\. To skip the wait, use -now|, or add -force/, null],
 ];
 
+/** Text in quotes comes from a user or a program, and must be shown as it is. */
+const QUOTED = /(?<quoted>"(?:[^"\\]|\\.)*"|(?<!\w)'[^']*'(?!\w)|“[^”]*”)/;
+
 export const inOwnWords = (text: string): string =>
-  REWRITES.reduce((result, [pattern, name]) => result.replace(pattern, (...match) => (name ? t(name, { ...match.at(-1) }) : "")), text);
+  REWRITES.reduce(
+    (result, [pattern, name]) =>
+      result.replace(new RegExp(`${QUOTED.source}|${pattern.source}`, "g"), (...match) => match.at(-1).quoted ?? (name ? t(name, match.at(-1)) : "")),
+    text,
+  );
+
+/** Returns the text that a page shows for a thrown value. */
+export const problemText = (problem: unknown): string => inOwnWords(problem instanceof Error ? problem.message : String(problem));

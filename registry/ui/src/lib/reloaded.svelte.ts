@@ -3,6 +3,7 @@
 import { untrack } from "svelte";
 import { isDenied } from "./api";
 import { followRecoveries } from "./connection.svelte";
+import { problemText } from "./refusals";
 
 /** After a request, wait at least this long, and this many times as long as it took. */
 const PAUSE_MS = 500;
@@ -51,7 +52,7 @@ export class Reloaded<T> {
       this.problem = "";
     } catch (problem) {
       if (isDenied(problem)) this.value = undefined;
-      this.problem = problem instanceof Error ? problem.message : String(problem);
+      this.problem = problemText(problem);
     }
     const pauseMs = Math.max(PAUSE_MS, PAUSE_FACTOR * (performance.now() - began));
     if (this.#isOpen) this.#timer = setTimeout(() => this.#rest(), Math.min(pauseMs, PAUSE_MS_MAX));

@@ -1,6 +1,7 @@
 /** Short messages about the success or failure of an action. */
 
 import { onDestroy } from "svelte";
+import { problemText } from "./refusals";
 
 export interface Toast {
   id: number;
@@ -41,7 +42,7 @@ export async function attempt(work: () => Promise<unknown>, done = ""): Promise<
   } catch (problem) {
     // Signing out aborts requests, and the next user must not see their errors.
     if (problem instanceof DOMException && problem.name === "AbortError") return false;
-    say(problem instanceof Error ? problem.message : String(problem), { isProblem: true });
+    say(problemText(problem), { isProblem: true });
     return false;
   }
 }

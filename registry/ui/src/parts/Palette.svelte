@@ -5,6 +5,7 @@
   import { actions } from "../lib/actions.svelte";
   import { get } from "../lib/api";
   import { favourites, recent } from "../lib/favourites.svelte";
+  import { problemText } from "../lib/refusals";
   import { router } from "../lib/router.svelte";
   import type { Api } from "../lib/schema";
   import { words } from "../lib/words";
@@ -133,7 +134,7 @@
         catalog = (await get<Api["PlacesObject"]>("/v1/internal/ui/search-catalog", { text: wanted }, { signal: abort.signal })).value;
         status = catalog.More ? t("more") : "";
       } catch (problem) {
-        if (!abort.signal.aborted) status = t("failed", { problem: (problem as Error).message });
+        if (!abort.signal.aborted) status = t("failed", { problem: problemText(problem) });
       }
     }, SEARCH_PAUSE_MS);
     return () => {

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { ApiError, request } from "../lib/api";
+  import { problemText } from "../lib/refusals";
 
   /**
    * A plugin's panel. A frame cannot send the token as a header, so this component fetches the HTML
@@ -38,7 +39,7 @@
     <iframe bind:this={frame} src="panels/frame" {title} {height} sandbox="allow-scripts" onload={() => frame?.contentWindow?.postMessage(html, "*")}></iframe>
   {/key}
 {:catch problem}
-  <p class="inside faint">{problem.message}</p>
+  <p class="inside faint">{problemText(problem)}</p>
 {/await}
 
 <style>

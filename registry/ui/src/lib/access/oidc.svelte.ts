@@ -2,6 +2,7 @@
 
 import { get, request } from "../api";
 import { base } from "../base";
+import { problemText } from "../refusals";
 import { router } from "../router.svelte";
 import type { Api } from "../schema";
 import { words } from "../words";
@@ -70,7 +71,7 @@ export function finishLogin(): void {
   router.go(pending?.back ?? base, { replace: true });
   oidc.isFinishing = true;
   redeem(answer, pending)
-    .then(adopt, (problem) => (oidc.problem = problem.message))
+    .then(adopt, (problem) => (oidc.problem = problemText(problem)))
     .finally(() => (oidc.isFinishing = false));
 }
 

@@ -1,6 +1,7 @@
 /** Signing in and out. */
 
 import { get, isAclMissing, OWN_TOKEN, request, withToken } from "../api";
+import { problemText } from "../refusals";
 import { router } from "../router.svelte";
 import type { Api } from "../schema";
 import { say } from "../toasts.svelte";
@@ -43,6 +44,6 @@ export function signOut(): void {
   if (!token?.isLogin) return;
   // With `keepalive`, the user may close the tab at once.
   request("POST", "/v1/acl/logout", { dc: undefined }, { ...withToken(token.secret), keepalive: true }).catch((problem) => {
-    if (!isAclMissing(problem) && problem.name !== "AbortError") say(t("kept", { reason: problem.message }), { isProblem: true });
+    if (!isAclMissing(problem) && problem.name !== "AbortError") say(t("kept", { reason: problemText(problem) }), { isProblem: true });
   });
 }

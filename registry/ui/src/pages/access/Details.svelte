@@ -2,6 +2,7 @@
   import { guard, writeDenial } from "../../lib/access/guard";
   import { followRecoveries } from "../../lib/connection.svelte";
   import { hasDraft } from "../../lib/draft.svelte";
+  import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
   import { Seen } from "../../lib/seen.svelte";
   import Confirm from "../../parts/Confirm.svelte";
@@ -39,7 +40,7 @@
     let isCurrent = true;
     read(kind, id).then(
       (found) => isCurrent && asked === saves && ([item, problem] = [found, ""]),
-      (failure) => (problem = failure.message),
+      (failure) => (problem = problemText(failure)),
     );
     return () => (isCurrent = false);
   });

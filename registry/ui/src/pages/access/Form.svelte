@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
+  import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
   import { inPlace, say } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
@@ -28,7 +29,7 @@
   let isReviewing = $state(false);
   let isSaving = $state(false);
   let problem = $state("");
-  const fail = inPlace((failure) => (problem = failure.message));
+  const fail = inPlace((failure) => (problem = problemText(failure)));
 
   const edited = $derived(objectOf(kind, fields, saved));
   const isChanged = $derived(outlineOf(edited) !== outlineOf(saved));

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { get, path } from "../../lib/api";
+  import { problemText } from "../../lib/refusals";
   import { collator } from "../../lib/shown";
   import type { Link } from "./objects";
   import { t } from "./words";
@@ -33,7 +34,7 @@
         <span class="faint">{t("none")}</span>
       {/each}
     {:catch problem}
-      <p role="alert">{problem.message}</p>
+      <p role="alert">{problemText(problem)}</p>
     {/await}
   </div>
 </fieldset>

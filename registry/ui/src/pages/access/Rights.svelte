@@ -1,5 +1,6 @@
 <script lang="ts">
   import { explain, type Explained } from "../../lib/access/rights";
+  import { problemText } from "../../lib/refusals";
   import WhatIf from "./WhatIf.svelte";
   import { t } from "./words";
 
@@ -33,7 +34,7 @@
     {/if}
     <p class="inside faint">{t(DefaultPolicy === "allow" ? "defaultAllow" : "defaultDeny")}</p>
   {:catch problem}
-    <p class="inside" role="alert">{problem.message}</p>
+    <p class="inside" role="alert">{problemText(problem)}</p>
   {/await}
 </section>
 

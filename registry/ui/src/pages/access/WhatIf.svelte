@@ -1,6 +1,7 @@
 <script lang="ts">
   import { reasonOf } from "../../lib/access/denials";
   import { explain, type Explained, type Explanation } from "../../lib/access/rights";
+  import { problemText } from "../../lib/refusals";
   import { t } from "./words";
 
   /** Asks the server how it would decide one request. */
@@ -46,7 +47,7 @@
           <p class={{ allowed: decision.Allowed }}><strong>{t(decision.Allowed ? "allowed" : "denied")}</strong> {reasonOf(decision)}</p>
         {/each}
       {:catch problem}
-        <p>{problem.message}</p>
+        <p>{problemText(problem)}</p>
       {/await}
     </div>
   </div>

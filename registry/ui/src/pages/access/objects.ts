@@ -25,10 +25,9 @@ export const isBuiltIn = (item: AclObject): boolean => /^[0-]{35}[12]$/.test(idO
 const urlOf = (kind: Kind, id: string) => path("/v1/acl", SINGULAR[kind], ...(id ? [id] : []));
 
 /** Drops the secret of a token, so that no page holds it before the user asks. */
-export async function read(kind: Kind, id: string): Promise<AclObject> {
-  const { SecretID: _, ...item } = (await get<AclObject & { SecretID?: string }>(urlOf(kind, id))).value;
-  return item;
-}
+const withoutSecret = ({ SecretID: _, ...item }: AclObject & { SecretID?: string }): AclObject => item;
+
+export const read = async (kind: Kind, id: string): Promise<AclObject> => withoutSecret((await get<AclObject>(urlOf(kind, id))).value);
 
 export async function readSecret(accessor: string): Promise<string> {
   const { SecretID } = (await get<Required<Api["TokenObject"]>>(urlOf("tokens", accessor))).value;
@@ -37,10 +36,8 @@ export async function readSecret(accessor: string): Promise<string> {
 }
 
 /** Creates or replaces an object, and returns it as `read` would. */
-export async function write(kind: Kind, item: AclObject): Promise<AclObject> {
-  const { SecretID: _, ...stored } = await send<AclObject & { SecretID?: string }>("PUT", urlOf(kind, idOf(item)), {}, item);
-  return stored;
-}
+export const write = async (kind: Kind, item: AclObject): Promise<AclObject> =>
+  withoutSecret(await send<AclObject>("PUT", urlOf(kind, idOf(item)), {}, item));
 
 /** Makes a token with the same rights and a new secret. Returns its accessor. */
 export const clone = async (accessor: string): Promise<string> => idOf(await send<AclObject>("PUT", `${urlOf("tokens", accessor)}/clone`, {}, {}));

@@ -4,6 +4,7 @@
   import { ApiError, path, request } from "../../lib/api";
   import { hasDraft } from "../../lib/draft.svelte";
   import { searchable, textFilter } from "../../lib/filter";
+  import { problemText } from "../../lib/refusals";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
   import Denied from "../../parts/access/Denied.svelte";
@@ -132,10 +133,10 @@
 {/if}
 {#if merged.problem}<Notice kind="bad" title={t("failed")}>{merged.problem}</Notice>{/if}
 {#if refusal?.status === 403}
-  <Denied reason="{refusal.message}. {t('deniedAbout')}" />
+  <Denied reason="{problemText(refusal)}. {t('deniedAbout')}" />
 {:else if refusal}
   <Notice kind={refusal.status === 422 ? "bad" : "warn"} title={t(refusal.status === 422 ? "broken" : "missing")}>
-    <p>{refusal.message}</p>
+    <p>{problemText(refusal)}</p>
     {#if refusal.status === 422 && !format}<p>{t("brokenAbout")}</p>{/if}
   </Notice>
 {:else if text !== undefined}

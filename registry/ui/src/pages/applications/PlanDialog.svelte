@@ -3,7 +3,7 @@
   import { ApiError, send } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
   import { pulse } from "../../lib/pulse.svelte";
-  import { inOwnWords } from "../../lib/refusals";
+  import { inOwnWords, problemText } from "../../lib/refusals";
   import type { Api } from "../../lib/schema";
   import { inPlace, say } from "../../lib/toasts.svelte";
   import Dialog from "../../parts/Dialog.svelte";
@@ -28,7 +28,7 @@
   /** A release whose answer was lost. It may still arrive, so the dialog looks for it until it closes. */
   let lost = $state.raw<Sent>();
   let hasLooked = $state(false);
-  const fail = inPlace((problem) => (refusal = problem.message));
+  const fail = inPlace((problem) => (refusal = problemText(problem)));
 
   const wanted = $derived({ ...proposal.body, Force: isForced || undefined, KeepOwn: keepsOwn || undefined });
   const planned = $derived((void attempts, plannedFor(wanted, proposal.undoes)));
@@ -107,7 +107,7 @@
         {#each plan.Warnings as warning}<Notice kind="warn" title={inOwnWords(warning)} />{/each}
       {/if}
     {:catch problem}
-      <Notice kind="bad" title={t("wouldRefuse")}>{problem.message}</Notice>
+      <Notice kind="bad" title={t("wouldRefuse")}>{problemText(problem)}</Notice>
     {/await}
   </div>
   {#snippet actions()}

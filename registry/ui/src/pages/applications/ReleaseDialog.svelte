@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { get, path, send } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
+  import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
   import { moment } from "../../lib/shown";
   import { attempt } from "../../lib/toasts.svelte";
@@ -80,11 +81,11 @@
         {/if}
         {#if approvable.length}<label class="field">{t("approving", { apps: approvable.join(", ") })}<input bind:value={fields.comment} maxlength="500" placeholder={t("comment")} /></label>{/if}
       {:catch problem}
-        <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
+        <Notice kind="bad" title={t("failed")}>{problemText(problem)}</Notice>
       {/await}
     </div>
   {:catch problem}
-    <Notice kind="bad" title={t("failed")}>{problem.message}</Notice>
+    <Notice kind="bad" title={t("failed")}>{problemText(problem)}</Notice>
   {/await}
   {#snippet actions()}
     <button class="button" onclick={close}>{t("close")}</button>

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { untrack } from "svelte";
+  import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
   import { Seen } from "../../lib/seen.svelte";
   import { words } from "../../lib/words";
@@ -53,7 +54,7 @@
       <p>{own("about", { n: seen.value.size })}</p>
     </div>
   {:catch problem}
-    {problem.message}
+    {problemText(problem)}
   {/await}
 </Confirm>
 

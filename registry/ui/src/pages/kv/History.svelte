@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
+  import { problemText } from "../../lib/refusals";
   import { moment } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Ago from "../../parts/Ago.svelte";
@@ -73,7 +74,7 @@
     let isOutdated = false;
     historyOf(name).then(
       (found) => isOutdated || ([versions, isKept, problem] = [found.Versions, found.Kept, ""]),
-      (failure) => isOutdated || (problem = failure.message),
+      (failure) => isOutdated || (problem = problemText(failure)),
     );
     return () => (isOutdated = true);
   });

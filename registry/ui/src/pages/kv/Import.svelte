@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { parsed, type Json } from "../../lib/json";
+  import { problemText } from "../../lib/refusals";
   import { textOfFile } from "../../lib/value";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
@@ -84,7 +85,7 @@
       if (twice) throw new Error(t("twice", { key: twice.key }));
       changes = await compared([...last.values()]);
     } catch (failure) {
-      problem = failure instanceof Error ? failure.message : String(failure);
+      problem = problemText(failure);
     }
   }
 

@@ -2,6 +2,7 @@
   import { onDestroy } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
   import { isDenied } from "../../lib/api";
+  import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
   import { words } from "../../lib/words";
   import Denied from "../../parts/access/Denied.svelte";
@@ -69,8 +70,8 @@
       if (isOwn || !seen) seen = found ?? undefined;
       problem = denial = "";
     } catch (failure) {
-      if (isDenied(failure)) [denial, entry, seen] = [failure.message, undefined, undefined];
-      else problem = failure instanceof Error ? failure.message : String(failure);
+      if (isDenied(failure)) [denial, entry, seen] = [problemText(failure), undefined, undefined];
+      else problem = problemText(failure);
     }
   }
 

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { Draft } from "../../lib/draft.svelte";
+  import { problemText } from "../../lib/refusals";
   import { inPlace, say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
@@ -68,7 +69,7 @@
   const { fields, drop } = untrack(() => new Draft(`save/${name}`, { reason: "" }));
   let isSaving = $state(false);
   let failure = $state("");
-  const fail = inPlace((problem) => (failure = problem.message));
+  const fail = inPlace((problem) => (failure = problemText(problem)));
 
   const before = $derived(textOf(bytesOf(shown?.Value ?? null)) ?? "");
   /** Computed once per version, so that the editor stays mounted during typing. */

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { get } from "../../lib/api";
+  import { problemText } from "../../lib/refusals";
   import type { Api } from "../../lib/schema";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
@@ -47,7 +48,7 @@
       problem = "";
     } catch (failure) {
       if (signal.aborted) return;
-      problem = failure instanceof Error ? failure.message : String(failure);
+      problem = problemText(failure);
     }
   }
 

@@ -3,6 +3,7 @@
  * job can be stopped and resumed. Keys that other clients change meanwhile are skipped.
  */
 
+import { problemText } from "../../lib/refusals";
 import { dependsOn, isWritten, kindOf, type Change } from "./changes";
 import { OPERATIONS_MAX, readAll, transact, write, type Operation } from "./store";
 import { bytesOf } from "../../lib/value";
@@ -45,7 +46,7 @@ export class Job {
       while (!this.#isStopped && this.#toDelete.length) await this.#delete(part(this.#toDelete));
       this.isFinished = !this.#toWrite.length && !this.#toDelete.length;
     } catch (problem) {
-      this.failure = problem instanceof Error ? problem.message : String(problem);
+      this.failure = problemText(problem);
     }
     this.isRunning = false;
   }

@@ -2,6 +2,7 @@
 
 import { SvelteMap, SvelteSet } from "svelte/reactivity";
 import { isDenied } from "../../lib/api";
+import { problemText } from "../../lib/refusals";
 import { above, childIn, isFolder, lastPart, parentOf } from "./names";
 import { namesIn } from "./store";
 
@@ -53,7 +54,7 @@ export class Tree {
       else this.#forget(folder);
     } catch (problem) {
       if (isDenied(problem)) this.folders.delete(folder);
-      this.problem = String(problem instanceof Error ? problem.message : problem);
+      this.problem = problemText(problem);
     }
   }
 

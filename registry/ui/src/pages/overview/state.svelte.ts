@@ -7,6 +7,7 @@ import { isMaintenance, type Check } from "../../lib/catalog";
 import { connection } from "../../lib/connection.svelte";
 import { leader } from "../../lib/leader.svelte";
 import { askEngine, type LogStatus } from "../../lib/log";
+import { problemText } from "../../lib/refusals";
 import { Reloaded } from "../../lib/reloaded.svelte";
 import type { Api } from "../../lib/schema";
 import { Steering } from "../../parts/steering/steering.svelte";
@@ -126,7 +127,7 @@ export class Now {
       this.log = this.servers.Log;
       this.outage = "";
     } else if (servers.reason instanceof ApiError && servers.reason.status >= 500) {
-      this.outage = servers.reason.message;
+      this.outage = problemText(servers.reason);
       this.log ??= null;
       this.log = await askEngine().catch(() => null);
     }

@@ -8,6 +8,7 @@
 import { untrack } from "svelte";
 import { agent } from "../../lib/agent.svelte";
 import { get, type Query } from "../../lib/api";
+import { problemText } from "../../lib/refusals";
 import { router } from "../../lib/router.svelte";
 import type { Api } from "../../lib/schema";
 import { follow, type Items, type Options } from "../../lib/stream.svelte";
@@ -155,7 +156,7 @@ export class Feed {
         if (from === ALL || !(await this.#loadFrom(from))) await this.#loadAll();
         this.problem = "";
       } catch (problem) {
-        if (!signal.aborted) this.problem = problem instanceof Error ? problem.message : String(problem);
+        if (!signal.aborted) this.problem = problemText(problem);
       }
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
       if (signal.aborted) return;

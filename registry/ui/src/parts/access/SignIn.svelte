@@ -3,6 +3,7 @@
   import { signIn } from "../../lib/access/session";
   import { isAclMissing } from "../../lib/api";
   import { leader } from "../../lib/leader.svelte";
+  import { problemText } from "../../lib/refusals";
   import Notice from "../Notice.svelte";
   import { t } from "./words";
 
@@ -19,12 +20,12 @@
     // A header cannot carry other characters.
     problem = /^[ -~]+$/.test(secret.trim()) ? "" : t("unknown");
     if (problem) return;
-    signIn(secret.trim()).catch((failure) => (problem = isAclMissing(failure) ? t("unknown") : failure.message));
+    signIn(secret.trim()).catch((failure) => (problem = isAclMissing(failure) ? t("unknown") : problemText(failure)));
   }
 
   function leaveFor({ Name }: Method): void {
     problem = oidc.problem = "";
-    startLogin(Name).catch((failure) => (problem = failure.message));
+    startLogin(Name).catch((failure) => (problem = problemText(failure)));
   }
 </script>
 

@@ -3,6 +3,7 @@
   import { ApiError, send } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
   import { typedDuration } from "../../lib/durations";
+  import { problemText } from "../../lib/refusals";
   import type { Api } from "../../lib/schema";
   import { inPlace, say } from "../../lib/toasts.svelte";
   import { t as catalogText } from "../catalog/words";
@@ -33,7 +34,7 @@
 
   /** The services that would have no healthy instance left. */
   const endangered = $derived(decodeURIComponent((refusal instanceof ApiError && refusal.headers?.get(ENDANGERED_HEADER)) || ""));
-  const problem = $derived(refusal instanceof Error ? refusal.message : String(refusal ?? ""));
+  const problem = $derived(problemText(refusal ?? ""));
 
   /** A late answer must not close the next dialog. */
   const close = () => steering.asked === opened && (steering.asked = null);
