@@ -181,8 +181,8 @@ class Leader:
         if replica.configuration.index > replica.log.commit_index:
             raise ChangePending("another membership change is not committed yet; retry")
         # Wait until an entry of our own term is committed. Until then, an earlier leader's change
-        # that we never saw may still take effect, and its quorums may not overlap with ours. (This
-        # bug in Raft's first version was found in 2015.)
+        # that we never saw may still take effect, and its quorums may not overlap with ours.
+        # The Raft thesis lacks this rule.
         if not self.has_committed_in_term:
             raise ChangePending("the new leader has not committed anything yet; retry")
         if isinstance(change, Promote):

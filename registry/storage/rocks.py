@@ -203,8 +203,8 @@ def _options(recovery: DBRecoveryMode, cache: Cache) -> Options:
     options.set_write_buffer_size(_WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(_WRITE_BUFFERS)
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
-    # A filter for the memtable's keys, about 10 bits each. Reads of older keys skip the memtable:
-    # random reads over 200,000 keys take 3.4 instead of 5.3 µs.
+    # A filter for the memtable's keys, about 10 bits each. Reads of older keys skip the memtable,
+    # which saves a third of their time.
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(0.01)
     options.set_max_manifest_file_size(16 * MIB)
