@@ -7,7 +7,8 @@ So each link and the file itself are watched, through the directories that conta
 
 import os
 import stat
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import cache, partial
 from pathlib import Path
 
 import msgspec
@@ -25,7 +26,7 @@ class WatchedPaths(msgspec.Struct, frozen=True):
     """The paths to watch, with symbolic links resolved except in their last part."""
 
     #: The links, files and directories whose changes count as edits. They need not exist.
-    targets: frozenset[Path]
+    targets: frozenset[str]
     #: Directories in which a new file counts as an edit. In `directories`, the file needs a known
     #: suffix. In `any_suffix_directories`, any name counts.
     directories: frozenset[Path]
@@ -37,7 +38,7 @@ class WatchedPaths(msgspec.Struct, frozen=True):
 
     def includes(self, path: Path, suffixes: Collection[str]) -> bool:
         return (
-            path in self.targets
+            str(path) in self.targets
             or path in self.places
             or path.parent in self.any_suffix_directories
             or (path.parent in self.directories and format_suffix(path) in suffixes)
@@ -51,9 +52,10 @@ def watched_paths(
     given = [*paths, *any_suffix]
     links = [link for path in paths for link in _files(path, suffixes, only_links=True)]
     links += [link for path in any_suffix for link in _files(path, only_links=True)]
-    targets = frozenset(step for path in (*given, *links) for step in _steps(Path(path)))
+    link_parts = cache(_link_parts)  # in a volume of Kubernetes, all files share most of their way
+    targets = frozenset(step for path in (*given, *links) for step in _steps(path, link_parts))
     directories = _directories(given)
-    places = directories | {_place(path) for path in targets - directories}
+    places = directories | _places(targets.difference(map(str, directories)))
     readable = frozenset(place for place in places if os.access(place, os.R_OK))
     return WatchedPaths(
         targets,
@@ -107,28 +109,36 @@ def _directories(paths: Iterable[str]) -> frozenset[Path]:
     return frozenset(Path(os.path.realpath(path)) for path in paths if os.path.isdir(path))
 
 
-def _place(path: Path) -> Path:
-    """Return the directory of `path`, or `path` itself if the directory is not readable."""
-    return path.parent if os.access(path.parent, os.R_OK) else path
+def _places(targets: Iterable[str]) -> frozenset[Path]:
+    """Return the directory of each target, or the target if the directory is not readable."""
+    is_readable = cache(partial(os.access, mode=os.R_OK))
+    parents = ((os.path.dirname(each), each) for each in targets)
+    return frozenset(map(Path, {it if is_readable(it) else target for it, target in parents}))
 
 
-def _steps(path: Path) -> Iterator[Path]:
+def _link_parts(path: str) -> Sequence[str] | None:
+    """Return the parts of a link's target; no parts for another file, and None if there is none."""
+    try:
+        return Path(os.readlink(path)).parts or (".",)
+    except OSError:
+        return () if os.path.exists(path) else None
+
+
+def _steps(path: str, link_parts: Callable[[str], Sequence[str] | None]) -> Iterator[str]:
     """Yield each symlink met in resolving `path`, then the real path or its first missing part."""
-    current = Path()
+    current = ""
     links = 0
-    remaining = list(reversed(path.absolute().parts))
+    remaining = list(reversed(Path(path).absolute().parts))
     while remaining:
-        part = remaining.pop()
-        current = current.parent if part == ".." else current / part
-        try:
-            target = current.readlink()
-        except OSError:
-            if os.path.exists(current):
-                continue
+        if (part := remaining.pop()) == ".":
+            continue
+        current = os.path.dirname(current) if part == ".." else os.path.join(current, part)
+        if (target := link_parts(current)) is None:
             break
-        yield current
-        if (links := links + 1) > _LINKS_MAX:
-            return
-        current = current.parent
-        remaining += reversed(target.parts)
+        if target:
+            yield current
+            if (links := links + 1) > _LINKS_MAX:
+                return
+            current = os.path.dirname(current)
+            remaining += reversed(target)
     yield current

@@ -1,6 +1,7 @@
 """Watching the configuration files."""
 
 import asyncio
+import os
 import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
@@ -11,7 +12,7 @@ import pytest
 import watchfiles
 
 from registry.config.edits import edits
-from registry.config.watched_paths import file_versions
+from registry.config.watched_paths import file_versions, watched_paths
 from support.timing.waiting import until
 
 
@@ -159,3 +160,19 @@ async def next_edit(found: AsyncIterator[set[str]]) -> set[str]:
 async def wait_for(found: AsyncIterator[set[str]], *names: str) -> None:
     while (await anext(found)).isdisjoint(names):
         pass
+
+
+def test_each_link_is_read_once_for_all_files_that_share_it(tmp_path, monkeypatch):
+    (tmp_path / "..v1").mkdir()
+    (tmp_path / "..data").symlink_to("..v1")
+    for name in "a.json", "b.json", "c.json":
+        (tmp_path / "..v1" / name).touch()
+        (tmp_path / name).symlink_to(f"..data/{name}")
+    read = []
+    readlink = os.readlink
+    monkeypatch.setattr(os, "readlink", lambda path: read.append(str(path)) or readlink(path))
+    watched = watched_paths([str(tmp_path)], [".json"], [])
+    assert read.count(str(tmp_path / "..data")) == 1
+    for name in "..data", "..v1/b.json", "c.json":
+        assert watched.includes(tmp_path / name, [])
+    assert not watched.includes(tmp_path / "..v1/other.json", [".json"])
