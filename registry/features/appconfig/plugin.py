@@ -28,6 +28,7 @@ def registry_state() -> list[ModuleType]:
         applying,
         branches,
         commit_results,
+        pieces,
         queries,
         retention,
     )
@@ -49,7 +50,7 @@ def registry_state() -> list[ModuleType]:
     return [
         *(objects, repositories, current, releases, secrets, reports, commits, exemption),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries),
-        *(applying, retention, queries, applications, branches, commit_results),
+        *(applying, pieces, retention, queries, applications, branches, commit_results),
         *(instances, query, recording, status),
     ]
 
@@ -57,14 +58,16 @@ def registry_state() -> list[ModuleType]:
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.appconfig.releases.dequeueing import run_queues
+    from registry.features.appconfig.releases.packing import PieceSender
     from registry.features.appconfig.releases.preparing import steps
     from registry.features.appconfig.rollouts.leader import run_rollouts
     from registry.features.appconfig.serving import reserved_keys
 
+    sender = PieceSender(server.state.propose)
     return ServerExtension(
         guards=[reserved_keys.guard(server.state)],
-        preparations=steps(server),
-        leader_tasks=[partial(run_rollouts, server), partial(run_queues, server)],
+        preparations=steps(server, sender),
+        leader_tasks=[partial(run_rollouts, server), partial(run_queues, server, sender)],
     )
 
 

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from registry.features.appconfig.releases.pieces import StorePiece
 from registry.state.authority import AgentAuthority, CreateAuthority, GetAuthorityCertificate
 from registry.state.base import Command, Query
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
@@ -52,6 +53,11 @@ FAMILIES: Final = [
         lambda name: [CreateAuthority(authority=AgentAuthority(certificate=name, key="k"))],
         lambda name: [GetAuthorityCertificate()],
         {"authority": None},
+    ),
+    Family(
+        lambda name: [StorePiece(number=it, data=name.encode()) for it in (0, 1)],
+        lambda name: [],
+        {"config-pieces": None},
     ),
 ]
 

@@ -7,7 +7,8 @@
     rolling_back  the same for a rollback, and which releases it ends
     approvals     refuses an approval policy that would guard nothing
     drafts        the result of drafting, and what the log gets of it
-    packing       makes that fit into one entry of the log
+    packing       makes that fit into the log
+    pieces        holds the parts of a release that needs several entries
     claims        which applications belong to a repository
     history       what an application was served before
     newest        the newest files of an application, whether or not they are served

@@ -11,6 +11,7 @@ from registry.api_objects import level_3
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.releases.branches import BY_HAND, note_files
+from registry.features.appconfig.releases.pieces import delete_abandoned_pieces, take_pieces
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
 from registry.features.appconfig.rollouts import queueing
@@ -138,14 +139,17 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The feature level that a tree or a revision needs, if any. Servers do not look into the
     #: bytes of `objects`, so each later level needs a field like this.
     objects_level: Annotated[int, Since(7)] = 0
-    #: If not empty, a compressed `Prepared` that has the `BULK_FIELDS`. See `packing.py`.
-    bulk: Annotated[bytes, Since(7)] = b""
+    #: If not empty, the digest of the stored pieces that have the `BULK_FIELDS`. See `packing.py`.
+    pieces: Annotated[str, Since(7)] = ""
 
-    def unpacked(self) -> Prepared:
-        if not self.bulk:
+    def completed(self, tx: Transaction) -> Prepared | None:
+        """Take the fields that are in the pieces. Return None if others have replaced them."""
+        if not self.pieces:
             return self
-        bulk = msgspec.msgpack.decode(zlib.decompress(self.bulk), type=Prepared)
-        return replace(self, bulk=b"", **{name: getattr(bulk, name) for name in BULK_FIELDS})
+        if (data := take_pieces(tx, self.pieces)) is None:
+            return None
+        bulk = msgspec.msgpack.decode(zlib.decompress(data), type=Prepared)
+        return replace(self, pieces="", **{name: getattr(bulk, name) for name in BULK_FIELDS})
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -177,8 +181,10 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
 
     @override
     def apply(self, tx: Transaction) -> Outcome | Refused:
-        if self.prepared is None or _has_moved(tx, prepared := self.prepared.unpacked()):
+        prepared = self.prepared and self.prepared.completed(tx)
+        if prepared is None or _has_moved(tx, prepared):
             return MOVED
+        delete_abandoned_pieces(tx)
         _end_rollouts(tx, prepared, self.message)
         if not all(retain(tx, each, prepared.objects) for each in _used_objects(prepared)):
             return MOVED  # The last release that used one of these objects was removed meanwhile.

@@ -44,6 +44,7 @@ from registry.features.appconfig.store.revisions import (
     Override,
     Revision,
     scope_of,
+    value_bytes,
 )
 from registry.features.appconfig.store.rights import (
     may_list,
@@ -53,7 +54,7 @@ from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
 from registry.values.text.quote import first_few
 
-#: The limit for the JSON of an override or a secret.
+#: The limit for the value of an override or a secret.
 VALUE_BYTES_MAX: Final = 32 << 10
 _PROFILES_NAMED_MAX: Final = 3
 
@@ -128,7 +129,7 @@ async def _assigned(
             if old is None and target not in unfinished:
                 raise NotFound(_no_override_text(each, draft.base))
             continue
-        if len(value.encode()) > VALUE_BYTES_MAX:
+        if value_bytes(value) > VALUE_BYTES_MAX:
             raise InvalidInput(
                 f"the value of {_place_of(each)} has over {VALUE_BYTES_MAX >> 10} KiB"
             )

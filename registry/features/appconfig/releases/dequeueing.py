@@ -18,6 +18,7 @@ from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.judging import Judge, KeptBack
+from registry.features.appconfig.releases.packing import Packed, PieceSender
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts import storage
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
@@ -42,7 +43,7 @@ _TENANT: Final = "queued releases"
 _INVALID: Final = "it was no longer valid when its turn came: make it again to see why"
 
 
-async def run_queues(server: ServerParts) -> None:
+async def run_queues(server: ServerParts, sender: PieceSender) -> None:
     """Begin queued releases until cancelled."""
     machine = server.state.machine
     topics = list[Topic]()
@@ -51,9 +52,10 @@ async def run_queues(server: ServerParts) -> None:
             due, health = await read_on_snapshot(machine.snapshot(), _due_applications)
             for app in due:
                 with closing(machine.snapshot()) as snapshot:
-                    prepared = await _prepare(server, app, snapshot)
-                if prepared is not None:
-                    await server.state.propose(ApplyRelease(prepared=prepared))
+                    found = await _prepare(server, app, snapshot)
+                if found is not None:
+                    async with sender.sent(found.pieces):
+                        await server.state.propose(ApplyRelease(prepared=found.prepared))
             if not due and health == topics:
                 await changed.event.wait()
             topics = health
@@ -71,7 +73,7 @@ def _due_applications(reader: Reader) -> tuple[list[str], list[Topic]]:
     return due, [*map(service_topic, services), *(reports_topic(each.app) for each in waiting)]
 
 
-async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepared | None:
+async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Packed | None:
     attempt = Attempt(Proposal(), snapshot, _TENANT, ALL_PERMISSIONS, is_dry_run=False)
     if (queued := await attempt.read(lambda reader: next_in_queue(reader, app))) is None:
         return None
@@ -80,13 +82,13 @@ async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Prepare
     judges = tuple(each.name for each in server.plugins().judges)
     try:
         await Judge(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).judge(draft)
-        prepared = await attempt.read(attempt.draft.prepared)
+        prepared, attempt.pieces = await attempt.read(attempt.draft.prepared)
     except (InvalidInput, OverLimit) as error:
         # Any other text may quote a value, so it is not stored.
         reason = error.reason if isinstance(error, KeptBack) else Reason(detail=_INVALID)
         ended = replace(queued.in_state(State.ABORTED, reason), is_queued=False)
         prepared = Prepared(expected={app: draft.current.modify_index}, rollouts=(ended,))
-    return replace(prepared, makes_release=False, dequeued=queued.number)
+    return Packed(replace(prepared, makes_release=False, dequeued=queued.number), attempt.pieces)
 
 
 def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:

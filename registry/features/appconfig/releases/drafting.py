@@ -1,6 +1,6 @@
 """Works out what a release request would change (a `Draft`), and checks its permissions."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import PurePosixPath
@@ -84,6 +84,7 @@ class Attempt:
     caller: str = ""  # the name that a hold shows, if the token has one
     message: str = ""  # the reason that the caller has given
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
+    pieces: Sequence[bytes] = ()  # what must precede the prepared release in the log
 
     @property
     def has_level_7(self) -> bool:

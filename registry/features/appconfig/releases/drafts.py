@@ -18,7 +18,7 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.applying import Prepared
 from registry.features.appconfig.releases.comparing import Case, needed_objects
-from registry.features.appconfig.releases.packing import fitted
+from registry.features.appconfig.releases.packing import Packed, packed
 from registry.features.appconfig.releases.proposals import Drift
 from registry.features.appconfig.releases.uploads import too_large
 from registry.features.appconfig.rollouts.lifecycle import Continuation
@@ -36,14 +36,22 @@ from registry.features.appconfig.store.objects import (
 )
 from registry.features.appconfig.store.releases import Release
 from registry.features.appconfig.store.repositories import Repository
-from registry.features.appconfig.store.revisions import EMPTY, Override, Revision, label_of
+from registry.features.appconfig.store.revisions import (
+    EMPTY,
+    Override,
+    Revision,
+    label_of,
+    value_bytes,
+)
 from registry.features.appconfig.store.secrets import SECRETS_MAX
 from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import need_of
 
 #: The size limit of an encoded revision. Reading a configuration decodes one on the event loop.
-REVISION_BYTES_MAX: Final = 512 << 10
+REVISION_BYTES_MAX: Final = 1 << 20
+#: The limit for the values of an application's overrides. Names, authors and files take the rest.
+OVERRIDES_BYTES_MAX: Final = 512 << 10
 #: The limit on the files and documents that a release's revisions refer to. `apply` updates the
 #: reference count of each, and all other writes wait meanwhile.
 PARTS_MAX: Final = 70_000
@@ -202,7 +210,7 @@ class Draft:
             for each in digests
         }
 
-    def prepared(self, reader: Reader) -> Prepared:
+    def prepared(self, reader: Reader) -> Packed:
         """Convert the draft for the Raft log. Raises `InvalidInput` if it is too large."""
         store = _Packer(dict(self.objects))
         apps = list(self.apps.values())
@@ -247,7 +255,7 @@ class Draft:
             is_by_hand=self.is_by_hand,
         )
         file_sizes = {each.path: each.size_bytes for each in files if each.digest in new}
-        return fitted(prepared, state_level(reader), file_sizes)
+        return packed(prepared, state_level(reader), file_sizes)
 
 
 class _Packer(msgspec.Struct):
@@ -285,9 +293,15 @@ def _validate_size(revision: Revision, size_bytes: int) -> None:
     if max(secrets, len(revision.overrides) - secrets) > SECRETS_MAX:
         text = f"an application can have {SECRETS_MAX} overrides, and as many secrets: drop some"
         raise InvalidInput(text)
-    if size_bytes > REVISION_BYTES_MAX:
-        limit = f"{REVISION_BYTES_MAX >> 10} KiB"
+    values_bytes = sum(value_bytes(each.value) for each in revision.overrides)
+    if values_bytes > OVERRIDES_BYTES_MAX:
+        limit = f"{OVERRIDES_BYTES_MAX >> 10} KiB"
         raise InvalidInput(f"the overrides of an application take over {limit}: move them to files")
+    if size_bytes > REVISION_BYTES_MAX:
+        raise InvalidInput(
+            f"the overrides and file names of an application take over {REVISION_BYTES_MAX >> 20} "
+            "MiB when they are stored: move overrides to files, or use fewer files"
+        )
 
 
 def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterator[Drift]:

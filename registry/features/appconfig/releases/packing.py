@@ -1,61 +1,74 @@
-"""Makes a prepared release fit into one entry of the log, or refuses it.
+"""Makes a prepared release fit into the log, or refuses it.
 
-Each object is compressed on its own, which gains little for thousands of small files. If a release
-does not fit in that form, its large fields are compressed together. Its small objects are then
-stored without compression, because two servers' zlib may compress the same bytes differently.
+Besides its files, a release stores their parsed form and a revision for each application. That can
+take several times the size of the upload. If it does not fit into one entry, its large fields are
+compressed together, and precede the release in the log as pieces (`pieces.py`).
 """
 
+import asyncio
 import zlib
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from registry.features.appconfig.files.content import digest_of
 from registry.features.appconfig.releases.applying import BULK_FIELDS, Prepared
+from registry.features.appconfig.releases.pieces import PIECES_MAX, StorePiece
 from registry.features.appconfig.releases.uploads import PACKED_LIMIT, too_large
-from registry.features.appconfig.store.objects import Stored
+from registry.state.base import WriteCommand
 from registry.state.limits import USUAL_ENTRY_BYTES
 from registry.values.fields.levels import need_of
 
-_PACKING_LEVEL: Final = 7
 #: The room in the entry for what is added later, such as the message and the author.
 _PREPARED_BYTES_MAX: Final = USUAL_ENTRY_BYTES - (8 << 10)
-#: An object up to this size gains more from its neighbours than from its own compression.
-_SMALL_BYTES: Final = 4 << 10
-#: The limit for the expanded objects, which all servers decompress while other writes wait.
-_EXPANDED_BYTES_MAX: Final = 8 << 20
+_PIECE_BYTES: Final = 1 << 20
 
 
-def fitted(prepared: Prepared, level: int, file_sizes: Mapping[str, int]) -> Prepared:
+class Packed(NamedTuple):
+    prepared: Prepared
+    pieces: Sequence[bytes] = ()
+
+
+def packed(prepared: Prepared, level: int, file_sizes: Mapping[str, int]) -> Packed:
     """Return a form of the release that fits. Raises `InvalidInput` if there is none.
 
     `level` is the cluster's feature level, and `file_sizes` has the new files' bytes by path.
     """
-    size_bytes = len(msgspec.msgpack.encode(prepared))
-    # The check of an entry's level cannot look into the compressed fields.
-    if size_bytes > _PREPARED_BYTES_MAX and level >= max(_PACKING_LEVEL, need_of(prepared).level):
-        prepared = _packed(prepared)
-        size_bytes = len(msgspec.msgpack.encode(prepared))
-    if size_bytes > _PREPARED_BYTES_MAX:
+    if _fits(prepared):
+        return Packed(prepared)
+    # The check of an entry's level cannot look into the pieces.
+    if level < max(StorePiece.level, need_of(prepared).level):
         raise too_large(PACKED_LIMIT, file_sizes)
-    return prepared
+    bulk = Prepared(**{name: getattr(prepared, name) for name in BULK_FIELDS})
+    data = zlib.compress(msgspec.msgpack.encode(bulk), level=1)
+    emptied = {name: getattr(Prepared(), name) for name in BULK_FIELDS}
+    rest = replace(prepared, **emptied, pieces=digest_of(data))
+    if len(data) > (limit := PIECES_MAX * _PIECE_BYTES) or not _fits(rest):
+        raise too_large(f"{limit >> 20} MiB when it is parsed and stored", file_sizes)
+    return Packed(rest, [data[at : at + _PIECE_BYTES] for at in range(0, len(data), _PIECE_BYTES)])
 
 
-def _packed(prepared: Prepared) -> Prepared:
-    objects = dict(prepared.objects)
-    grown_bytes = 0
-    for object_id, each in prepared.objects.items():
-        if each.key or grown_bytes > _EXPANDED_BYTES_MAX:  # a secret is not compressed
-            continue
-        if len(raw := zlib.decompressobj().decompress(each.packed, _SMALL_BYTES)) < _SMALL_BYTES:
-            objects[object_id] = Stored(zlib.compress(raw, level=0))
-            grown_bytes += len(objects[object_id].packed) - len(each.packed)
-    fields = {name: getattr(prepared, name) for name in BULK_FIELDS}
-    bulk = replace(Prepared(**fields), objects=objects)
-    return replace(
-        prepared,
-        **{name: getattr(Prepared(), name) for name in BULK_FIELDS},
-        bulk=zlib.compress(msgspec.msgpack.encode(bulk)),
-        size_bytes=prepared.size_bytes + grown_bytes,
-    )
+def _fits(prepared: Prepared) -> bool:
+    return len(msgspec.msgpack.encode(prepared)) <= _PREPARED_BYTES_MAX
+
+
+class PieceSender:
+    """Proposes the pieces of one release at a time. A release without pieces never waits."""
+
+    def __init__(self, propose: WriteCommand) -> None:
+        self._propose = propose
+        self._turn = asyncio.Lock()
+
+    @asynccontextmanager
+    async def sent(self, pieces: Sequence[bytes]) -> AsyncIterator[None]:
+        """Store the pieces. The block proposes their release, before others may replace them."""
+        if not pieces:
+            yield
+            return
+        async with self._turn:
+            for number, data in enumerate(pieces):
+                await self._propose(StorePiece(number=number, data=data))
+            yield

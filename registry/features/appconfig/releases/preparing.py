@@ -1,7 +1,7 @@
 """Prepares a release on the leader: works out the changes, validates them, and proposes them.
 
-No lock is held, so a slow release delays no other. The work is based on one snapshot of the state.
-If an affected application has changed since, `apply` refuses the result and the work is repeated.
+No lock is held meanwhile, so a slow release delays no other. The work is based on one snapshot. If
+an affected application has changed since, `apply` refuses the result and the work is repeated.
 """
 
 import asyncio
@@ -26,6 +26,7 @@ from registry.features.appconfig.releases.drafts import AppDraft, digests_of, fi
 from registry.features.appconfig.releases.holds import draft_resumption, resumption_refusal
 from registry.features.appconfig.releases.judging import Judge
 from registry.features.appconfig.releases.newest import lacks_files
+from registry.features.appconfig.releases.packing import PieceSender
 from registry.features.appconfig.releases.proposals import Proposal
 from registry.features.appconfig.rollouts.fleet import attesting_nodes
 from registry.features.appconfig.store.edits import surviving
@@ -56,9 +57,9 @@ _TOO_SLOW: Final = Refused(
 )
 
 
-def steps(server: ServerParts) -> list[WriteStep]:
+def steps(server: ServerParts, sender: PieceSender) -> list[WriteStep]:
     return [
-        WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server)),
+        WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server, sender)),
         preparation("prepare commit", RecordCommit, partial(_prepare_commit, server)),
     ]
 
@@ -68,7 +69,7 @@ async def _prepare_commit(server: ServerParts, command: RecordCommit) -> RecordC
     return replace(command, commit=await read_on_snapshot(server.state.machine.snapshot(), read))
 
 
-async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
+async def _release(server: ServerParts, sender: PieceSender, write: Write, proceed: Proceed) -> Any:
     command = write.command
     assert isinstance(command, ApplyRelease)
     proposal = command.proposal or Proposal()
@@ -97,12 +98,14 @@ async def _release(server: ServerParts, write: Write, proceed: Proceed) -> Any:
             return Refused(str(conflict), "conflict")
         if not isinstance(found, ApplyRelease):
             return found
-        if server.secrets and server.secrets.encryptor is not encryptor:
-            # Encrypt the secrets again: a key rotation may be about to remove the key that was
-            # used.
-            continue
-        commit = partial(_commit, write, proceed)
-        if (result := await server.authorize.run(replace(write, command=found), commit)) != MOVED:
+        async with sender.sent(attempt.pieces):
+            if server.secrets and server.secrets.encryptor is not encryptor:
+                # Encrypt the secrets again: a key rotation may be about to remove the key that was
+                # used.
+                continue
+            commit = partial(_commit, write, proceed)
+            result = await server.authorize.run(replace(write, command=found), commit)
+        if result != MOVED:
             return replace(result, plan=attempt.plan) if isinstance(result, Outcome) else result
     return MOVED
 
@@ -148,7 +151,7 @@ async def _prepare(
         if not attempt.is_dry_run:
             rolling_back.validate_choice(attempt)
     await attempt.read(_describe, attempt, meanings)
-    prepared = await attempt.read(draft.prepared)
+    prepared, attempt.pieces = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
         await _describe_file_values(attempt, judge.room_bytes)
     if refusal:  # the plan still shows the changes, so that the user can decide

@@ -14,7 +14,7 @@ from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.files.tree import UNRELEASED, Released, Tree
 
-#: The limits of one release. Its new content must fit into one entry of the log.
+#: The limits of one release. Its upload must fit into one call to the leader.
 BYTES_MAX: Final = 8 << 20
 PACKED_BYTES_MAX: Final = 1000 << 10
 PACKED_LIMIT: Final = f"{PACKED_BYTES_MAX >> 10} KiB of new content when it is compressed"

@@ -5,6 +5,7 @@ The sandbox imports this module, so it must not import the replicated state.
 
 import zlib
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Annotated, Final
 
 import msgspec
@@ -82,6 +83,13 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
 
 #: The revision of an application without a release.
 EMPTY: Final = Revision()
+
+
+def value_bytes(json: str) -> int:
+    """The size of an override as its author counts it: a text without quotes and escapes."""
+    with suppress(msgspec.DecodeError):
+        json = msgspec.json.decode(json, type=str)
+    return len(json.encode())
 
 
 def label_of(*profiles: str) -> str:

@@ -49,7 +49,7 @@ BOOKKEEPING: Final = _names(
     query-names query-templates query-sessions plugin-usage drains.expiries lease-changes
     config-objects config-uses config-releases config-reports config-reporters config-rollouts
     config-rollout-results config-trials config-repositories config-claims config-commits
-    config-exemption
+    config-exemption config-pieces
     versions-status versions-heads versions-values versions-live versions-queue versions-trees
     availability.healthy availability.removals
     times times-last timeline-lanes timeline-folds timeline-rates"""

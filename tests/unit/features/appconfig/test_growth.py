@@ -1,5 +1,6 @@
 """The work of a release grows with its change, and the manual's limits can be reached."""
 
+import asyncio
 import hashlib
 import random
 import zlib
@@ -11,11 +12,16 @@ from msgspec.structs import replace
 from registry.features.appconfig.documents import merging
 from registry.features.appconfig.files.directory import read_directory
 from registry.features.appconfig.releases import applications as listing
-from registry.features.appconfig.releases import packing
+from registry.features.appconfig.releases import packing, preparing
+from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Prepared
 from registry.features.appconfig.releases.comparing import Case, Merger, compare, readers_with
 from registry.features.appconfig.releases.contained import without_contained
+from registry.features.appconfig.releases.pieces import PIECES, StorePiece
+from registry.features.appconfig.store.objects import Stored
 from registry.features.appconfig.store.revisions import Override, Revision
+from registry.state.level import RaiseLevel
 from support.access.guarded import guarded_agent
+from support.agents.state import Replica
 from support.inputs.release_api import APPLY, PLAN, read
 from support.upgrades.open_upgrade import founded_at
 
@@ -93,22 +99,87 @@ def applications(count: int) -> dict[str, str]:
 
 @pytest.mark.slow
 async def test_a_thousand_applications_are_one_release(vault) -> None:
-    assert (await vault.ok(APPLY, body={"Files": applications(1000)}))["Number"] == 1
+    files = applications(1000)
+    files |= {f"app-{n}/{it}.yaml": f"{it}: {n}" for n in range(1000) for it in ("dev", "test")}
+    assert (await vault.ok(APPLY, body={"Files": files}))["Number"] == 1
     assert (await read(vault, "app-999", "prod"))["db"] == {"host": "db-999.example.com"}
 
 
-@pytest.mark.parametrize(("level", "status"), [(6, 400), (7, 200)])
-async def test_a_plan_refuses_what_would_not_fit(
-    monkeypatch: pytest.MonkeyPatch, level: int, status: int
-) -> None:
+def noise(seed: object, characters: int) -> str:
+    return "x" + hashlib.shake_128(str(seed).encode()).hexdigest(characters)[1:characters]
+
+
+async def test_the_parsed_form_of_files_does_not_count_as_new_content(vault) -> None:
+    text = "".join(f"k{n}: {noise(n, 1000)}\n" for n in range(1700))
+    assert 900 << 10 < len(zlib.compress(text.encode())) < 1000 << 10
+    await vault.ok(APPLY, body={"Files": {"large/default.yaml": text}})
+    assert (await read(vault, "large"))["k1699"] == noise(1699, 1000)
+
+
+@pytest.fixture
+def small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packing, "_PREPARED_BYTES_MAX", 20_000)
-    noise = {f"app-{n}/noise.txt": hashlib.shake_128(b"%d" % n).hexdigest(2000) for n in range(20)}
+    monkeypatch.setattr(packing, "_PIECE_BYTES", 4000)
+
+
+@pytest.mark.parametrize(("level", "status"), [(6, 400), (7, 200)])
+async def test_a_plan_refuses_what_would_not_fit(small_entries, level: int, status: int) -> None:
+    whole = {f"app-{n}/noise.txt": noise(n, 7000) for n in range(20)}
     with founded_at(level):
         async with guarded_agent() as agent:
             for line in PLAN, APPLY:
-                refused = await agent.send(line, body={"Files": applications(20) | noise})
+                refused = await agent.send(line, body={"Files": applications(20) | whole})
                 assert (refused.status_code, "60 small files" in refused.text) == (400, True)
                 assert await agent.status(line, body={"Files": applications(20)}) == status
+
+
+async def test_large_releases_at_the_same_time_do_not_replace_their_pieces(
+    small_entries, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(preparing, "_ATTEMPTS", range(1))
+    values = {f"team{n}": noise(n, 30_000) for n in range(4)}
+    bodies = (
+        {"Repository": app, "Files": {f"{app}/default.yaml": f"a: {value}"}}
+        for app, value in values.items()
+    )
+    async with guarded_agent() as agent:
+        await asyncio.gather(*(agent.ok(APPLY, body=each) for each in bodies))
+        assert {app: (await read(agent, app))["a"] for app in values} == values
+
+
+def test_pieces_have_no_effect_but_on_their_own_release(small_entries) -> None:
+    whole = Prepared(objects={"unused": Stored(noise(0, 30_000).encode())})
+    prepared, pieces = packing.packed(whole, 7, {})
+    commands = [StorePiece(number=at, data=each) for at, each in enumerate(pieces)]
+    replica = Replica()
+    replica.apply_all([RaiseLevel(to=7), *commands, StorePiece(number=15, data=b"of another")])
+
+    def stored() -> int:
+        return len(list(PIECES.scan(replica.machine.reader)))
+
+    assert replica.apply(ApplyRelease(prepared=prepared)) == MOVED
+    replica.apply_all(commands[:-1])  # as when the leader fails
+    assert replica.apply(ApplyRelease(prepared=prepared)) == MOVED
+    small = ApplyRelease(prepared=Prepared())
+    assert (replica.apply(small).number, stored()) == (1, len(pieces) - 1)
+    replica.now_ms += 3_600_000
+    assert (replica.apply(small).number, stored()) == (2, 0)
+    replica.apply_all(commands)
+    assert (replica.apply(ApplyRelease(prepared=prepared)).number, stored()) == (3, 0)
+
+
+async def test_the_limits_of_overrides_count_their_values_as_they_were_given(vault) -> None:
+    await vault.ok(APPLY, body={"Files": {"full/default.yaml": "a: 1"}})
+
+    async def status(values: dict[str, str]) -> set[int]:
+        changes = [{"Application": "full", "Name": it, "Value": values[it]} for it in values]
+        return {await vault.status(line, body={"Set": changes}) for line in (PLAN, APPLY)}
+
+    largest = 'a "line"\n'.ljust(64, "-") * 512
+    assert await status({"k0": largest + "-"}) == {400}
+    assert await status({f"k{n}": largest for n in range(16)}) == {200}
+    assert await status({"more": "x"}) == {400}
+    assert (await read(vault, "full"))["k15"] == largest
 
 
 async def test_a_list_of_applications_reads_their_release_once(monkeypatch):
