@@ -4,6 +4,7 @@ The child reads jobs from its standard input and runs one at a time. Each job is
 message with its memory limit. The module imports little, so that it starts fast.
 """
 
+import gc
 import os
 import resource
 import signal
@@ -22,6 +23,8 @@ from registry.errors import InvalidInput, OverLimit
 RESULT_BYTES_MAX: Final = 64 << 20
 
 _ERROR_CHARACTERS_MAX: Final = 16_384
+#: Jobs build large trees without cycles, and frequent collections took a quarter of their time.
+_YOUNG_OBJECTS_MAX: Final = 100_000
 _PR_SET_PDEATHSIG: Final = 1
 
 
@@ -126,6 +129,7 @@ def _restrict_process() -> None:
 
 def main() -> None:
     _restrict_process()
+    gc.set_threshold(_YOUNG_OBJECTS_MAX)
     with open(0, "rb") as jobs, open(os.dup(1), "wb") as replies:
         os.dup2(2, 1)  # a library that prints must not corrupt the replies
         try:

@@ -4,17 +4,21 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.layering import Layers, Node
 from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.documents.values import (
+    Untyped,
     json_of,
     pack,
     secrets_in,
 )
+
+#: The types whose equal values mean the same.
+_PLAIN: Final = (str, Untyped, int, bool)
 
 
 class Setting(NamedTuple):
@@ -54,9 +58,9 @@ class Configuration:
 
     def settings(self) -> dict[str, Setting]:
         """Return all settings by full name, such as `db.pool`. A list counts as one setting."""
-        return {name: self._setting(node) for name, node in self.by_name().items()}
+        return {name: self.setting(node) for name, node in self.by_name().items()}
 
-    def _setting(self, node: Node) -> Setting:
+    def setting(self, node: Node) -> Setting:
         json = json_of(node.value)
         origin = self.sources[node.layer].origin
         is_secret = self._has_secrets and any(secrets_in(node.value))
@@ -71,6 +75,21 @@ class Configuration:
         for node in self.nodes:
             found[json_of(node.path).decode() if node.name in found else node.name] = node
         return found
+
+    def differences(self, old: Configuration) -> Iterator[tuple[str, Node | None, Node | None]]:
+        """Yield the name and the old and new node of each setting that may have another value.
+
+        Only an equal text or integer is skipped, which is what most values are.
+        """
+        before = old.by_name()
+        for name, node in self.by_name().items():
+            former = before.pop(name, None)
+            kind = type(node.value)
+            is_plain = former and kind in _PLAIN and type(former.value) is kind
+            if not (former and is_plain and former.value == node.value):
+                yield name, former, node
+        for name, former in before.items():
+            yield name, former, None
 
     def tree(self) -> dict[str, Any]:
         return tree_of((each.path, each.value) for each in self.layers.nodes)

@@ -3,6 +3,7 @@
 import math
 import re
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -100,17 +101,19 @@ def validate_types(old: Configuration, new: Configuration, *, keeps_scalars: boo
 
     Without `keeps_scalars`, text may replace a number or a Boolean.
     """
-    after = new.by_name()
-    for name, node in old.by_name().items():
+    after = cache(new.by_name)
+    for name, node, changed in new.differences(old):
+        if node is None:
+            continue
         was = kind_of(node.value)
         if was == "null" or node.value == {}:
             continue
-        if name not in after:
+        if changed is None:
             # Properties spell a list as `hosts[0]` and `hosts[1]`, which a whole list replaces.
-            whole = after.get(name.partition("[")[0])
+            whole = after().get(name.partition("[")[0])
             if not (whole and kind_of(whole.value) == "list"):
                 raise InvalidInput(f"this would delete the setting {name}: {_CHANGE_TYPE}")
-        elif kind_of(value := after[name].value) != was:
+        elif kind_of(value := changed.value) != was:
             is_free = isinstance(node.value, Untyped) or not keeps_scalars
             if not is_free or {was, kind_of(value)} & {"list", "mapping"}:
                 raise InvalidInput(f"{name} is a {was}, and the new value is not: {_CHANGE_TYPE}")

@@ -53,6 +53,7 @@ _WORDS: Final = {"": None, "~": None} | _words(null=None, true=True, false=False
 _OLD_WORDS: Final = _WORDS | _words(yes=True, no=False, on=True, off=False)
 _ALL_WORDS: Final = _OLD_WORDS | _words(y=True, n=False)
 
+_NUMBER_STARTS: Final = "+-.0123456789"
 _NONFINITE: Final = r"|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)"
 # Does not match 0644 or 01234. They stay text, because a number would lose the leading zero.
 _INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]*)|0x[0-9a-fA-F]+|0o[0-7]+")
@@ -70,6 +71,8 @@ def scalar_of(text: str, dialect: Dialect = "") -> Any:
     if text in _WORDS:
         value = _WORDS[text]
         return value if value is None or text.islower() else Scalar("bool", text, text.lower())
+    if text[0] not in _NUMBER_STARTS:
+        return text
     if _INTEGER.fullmatch(text):
         return integer(text, int(text, 0))
     return decimal(text) if _FLOAT.fullmatch(text) else text
@@ -83,7 +86,7 @@ def _old_scalar(text: str, is_go: bool) -> Any:
     """
     if text in (_ALL_WORDS if is_go else _OLD_WORDS):
         return _ALL_WORDS[text]
-    if text[0] not in "+-.0123456789":
+    if text[0] not in _NUMBER_STARTS:
         return text
     digits = text.replace("_", "")
     if match := _OLD_INTEGER.fullmatch(digits):
@@ -177,7 +180,8 @@ class _Composer:
     def _scalar(self, event: Any) -> Any:
         begins_line = event.start_mark.line != self._last_line
         self._last_line = event.start_mark.line
-        if not event.style and (_FALSE_INDENT if begins_line else _FALSE_SPACE).match(event.value):
+        false_space = _FALSE_INDENT if begins_line else _FALSE_SPACE
+        if not (event.style or event.value.isascii()) and false_space.match(event.value):
             advice = "replace it by a space, or put the text in quotes"
             raise _error(event, f"a no-break space stands where YAML needs a space: {advice}")
         if event.tag and not (event.value or event.style or _LONE_TAGS.fullmatch(event.tag)):

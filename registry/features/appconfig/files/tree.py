@@ -2,6 +2,7 @@
 
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Annotated, Final
 
 import msgspec
@@ -38,7 +39,7 @@ class Part(msgspec.Struct, frozen=True, omit_defaults=True):
     imports: tuple[tuple[str, str], ...] = ()
 
 
-class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """The files of a repository, and which of them apply to each application."""
 
     claims: tuple[str, ...] = ()  # its applications: sorted names, or prefixes such as web-*
@@ -71,8 +72,12 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return {*self.listed_profiles, *(each.profile for each in self.places)} - {""}
 
     def is_claimed(self, name: str) -> bool:
-        prefixes = tuple(each[:-1] for each in self.claims if each.endswith(ANY))
-        return name in self.claims or name.startswith(prefixes)
+        names, prefixes = self._claimed
+        return name in names or name.startswith(prefixes)
+
+    @cached_property
+    def _claimed(self) -> tuple[frozenset[str], tuple[str, ...]]:
+        return frozenset(self.claims), tuple(it[:-1] for it in self.claims if it.endswith(ANY))
 
     def content_of(self, name: str) -> Content:
         """Return an application's files and layers; empty if the tree does not claim it."""

@@ -17,6 +17,8 @@ from registry.storage.store import Reader
 
 def validate_approved_names(tree: Tree, drafts: list[AppDraft], reader: Reader) -> None:
     """Raise `InvalidInput` if `approval` names a profile that nothing in the repository has."""
+    if not any(approval for _, approval in tree.policies.values()):
+        return
     entries = (it for each in drafts for it in tree.content_of(each.app).approval)
     unknown = {name for each in entries for name in each.split(",")}
     unknown -= {EACH_PROFILE, DEFAULT, *tree.profiles}

@@ -91,11 +91,11 @@ async def draft_assignments(
         make = partial(_override, attempt, stamp, cipher, known)
         case = await attempt.read(_case, attempt, draft)
         case = replace(case, new=await _assigned(attempt, draft, case, own, make))
-        if not is_from_plugin:
-            await in_sandbox(attempt.tenant, effects.validate_types, case, own)
-            if attempt.has_level_7 and not attempt.proposal.keeps_own:
-                await in_sandbox(attempt.tenant, effects.validate_reach, case, own)
-        draft.new = await in_sandbox(attempt.tenant, effects.without_repetitions, case, own)
+        checks_types = not is_from_plugin
+        checks_reach = checks_types and attempt.has_level_7 and not attempt.proposal.keeps_own
+        draft.new = await in_sandbox(
+            attempt.tenant, effects.checked, case, own, checks_types, checks_reach
+        )
         # Remove an empty application that has no repository, because no prune would remove it.
         draft.is_removal = draft.new == EMPTY and not draft.current.repository
         if draft.base.content.files:

@@ -7,6 +7,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache, lru_cache
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
@@ -202,14 +203,14 @@ def compare(case: Case, room_bytes: int) -> Comparison:
             continue
         old = merger.result(case.old, profiles)
         new = merger.result(case.new, profiles)
-        is_changed = old.identity != new.identity
+        changes = _changed_settings(old.configuration, new.configuration)
+        first = list(islice(changes, 1))  # it spares the digests
+        is_changed = bool(first) or old.identity != new.identity
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
-            _add_changes(found, case.app, profiles, old.configuration, new.configuration)
-        if is_changed and profiles in listed and case.old.content != case.new.content:
-            before, after = (merger.files_alone(it, profiles) for it in (case.old, case.new))
-            if after.is_empty and not before.is_empty:
-                found.emptied.append(f"profile {label_of(*profiles)}")
+            _add_changes(found, case.app, profiles, chain(first, changes))
+        if is_changed and profiles in listed and _is_emptied(merger, case, profiles, new):
+            found.emptied.append(f"profile {label_of(*profiles)}")
         if profiles in validated:
             _add_problems(found, merger, case, profiles, (old, new))
             found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
@@ -226,20 +227,38 @@ def _inputs(revision: Revision, profiles: Profiles) -> object:
     return revision.select(profiles), whole, content.schemas, bool(content.files)
 
 
-def _add_changes(
-    found: Comparison, app: str, profiles: Profiles, old: Configuration, new: Configuration
-) -> None:
-    before = old.settings()
-    after = new.settings()
-    for name in after | before:
-        first = before.get(name)
-        second = after.get(name)
+def _is_emptied(merger: Merger, case: Case, profiles: Profiles, new: Result) -> bool:
+    """Whether the new files alone give these profiles nothing, although the old files did."""
+    sources = new.configuration.sources
+    has_values = any(sources[each.layer].document for each in new.configuration.nodes)
+    if has_values or case.old.content == case.new.content:
+        return False
+    before, after = (merger.files_alone(it, profiles) for it in (case.old, case.new))
+    return after.is_empty and not before.is_empty
+
+
+def _changed_settings(
+    old: Configuration, new: Configuration
+) -> Iterator[tuple[str, Setting | None, Setting | None]]:
+    for name, before, after in new.differences(old):
+        first = old.setting(before) if before else None
+        second = new.setting(after) if after else None
         if (first and first.identity) != (second and second.identity):
-            change = Change(app, "", label_of(*profiles), name, _shown(first), _shown(second))
-            found.room_bytes -= size_bytes_of(change)
-            if found.room_bytes < 0:
-                return
-            found.changes.append(change)
+            yield name, first, second
+
+
+def _add_changes(
+    found: Comparison,
+    app: str,
+    profiles: Profiles,
+    changes: Iterable[tuple[str, Setting | None, Setting | None]],
+) -> None:
+    for name, first, second in changes:
+        change = Change(app, "", label_of(*profiles), name, _shown(first), _shown(second))
+        found.room_bytes -= size_bytes_of(change)
+        if found.room_bytes < 0:
+            return
+        found.changes.append(change)
 
 
 def _shown(setting: Setting | None) -> bytes | None:

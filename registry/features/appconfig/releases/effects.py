@@ -68,12 +68,23 @@ def _valid_json(name: str, text: str) -> str:
     return text.strip()
 
 
-def without_repetitions(case: Case, assignments: list[Assignment]) -> Revision:
+def checked(
+    case: Case, assignments: list[Assignment], checks_types: bool, checks_reach: bool
+) -> Revision:
+    """Return the revision to release, or raise `InvalidInput`. The steps share their merges."""
+    merger = Merger(case)
+    if checks_types:
+        _validate_types(merger, case, assignments)
+    if checks_reach:
+        _validate_reach(merger, case, assignments)
+    return _without_repetitions(merger, case, assignments)
+
+
+def _without_repetitions(merger: Merger, case: Case, assignments: list[Assignment]) -> Revision:
     """Return the new revision, or one that keeps the old overrides which the command repeats.
 
     An override that is set again goes on top of the others, which can change the result.
     """
-    merger = Merger(case)
     old = {(it.target, it.value, it.secret) for it in case.old.overrides}
     made = _made(case.new, assignments)
     repeated = {it.target for it in made if (it.target, it.value, it.secret) in old}
@@ -90,11 +101,10 @@ def without_repetitions(case: Case, assignments: list[Assignment]) -> Revision:
     return shorter if is_same else case.new
 
 
-def validate_types(case: Case, assignments: list[Assignment]) -> None:
+def _validate_types(merger: Merger, case: Case, assignments: list[Assignment]) -> None:
     """Raise `InvalidInput` if an assignment without a type deletes or retypes a setting."""
     from registry.features.appconfig.documents import typed_values
 
-    merger = Merger(case)
     for is_secret in (False, True):
         untyped = [it for it in assignments if not it.type and it.is_secret == is_secret]
         targets = {each.target for each in _made(case.new, untyped)}
@@ -109,14 +119,13 @@ def validate_types(case: Case, assignments: list[Assignment]) -> None:
                 )
 
 
-def validate_reach(case: Case, assignments: list[Assignment]) -> None:
+def _validate_reach(merger: Merger, case: Case, assignments: list[Assignment]) -> None:
     """Raise `InvalidInput` if a profile that the assignments name would keep another value.
 
     The case must have the text of the files, besides their documents.
     """
     from registry.features.appconfig.documents.merging import merge
 
-    merger = Merger(case)
     made = _made(case.new, assignments)
     targets = {each.target for each in made}
     others = replace(

@@ -9,7 +9,7 @@ from registry.features.appconfig.store.commits import COMMITS, last_commit
 from registry.features.appconfig.store.current import Current, is_behind
 from registry.features.appconfig.store.objects import get_revision, get_tree
 from registry.features.appconfig.store.releases import get_release
-from registry.features.appconfig.store.repositories import get_repository
+from registry.features.appconfig.store.repositories import get_head
 from registry.features.appconfig.store.revisions import Revision
 from registry.storage.store import Reader
 
@@ -22,7 +22,7 @@ class Newest(NamedTuple):
 def newest_files(current: Current, reader: Reader) -> Newest:
     """Return the files of the followed branch's head, or else the files that were applied last."""
     name = current.repository
-    number = get_repository(reader, name).head
+    number = get_head(reader, name).head
     if last_commit(reader, name) is None:
         # Files that were applied with `-app` are only in their rollout.
         last = max(rollouts_of(reader, current.app), key=lambda it: it.files_number, default=None)
@@ -38,12 +38,12 @@ def lacks_files(reader: Reader, current: Current, revision: Revision) -> bool:
     if not is_behind(reader, current, revision):
         return False
     newest = newest_files(current, reader)
-    head = get_repository(reader, current.repository).head
+    head = get_head(reader, current.repository).head
     return newest.number <= head or newest.content != revision.content
 
 
 def directory_of(reader: Reader, name: str, number: int) -> Tree:
     """Return the directory of a repository's release, which is empty if it is no longer stored."""
-    repository = get_repository(reader, name)
+    repository = get_head(reader, name)
     holder = repository if repository.head == number else get_release(reader, number)
     return get_tree(reader, holder.tree if holder else "")

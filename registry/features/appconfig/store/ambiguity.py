@@ -26,10 +26,12 @@ def other_name_error(
     app = current.app
     if not permissions.hides_some("key", below_root(app.partition("-")[0])):
         return None
+    if not (stems := _named_after(app, files)):
+        return None
     claims = set(get_repository(reader, current.repository).claims)
     # If the manifest lists the application, shorter names do not get its files.
     length_min = len(best_claim(claims, app).removesuffix(ANY)) - 1
-    for stem, own_profile in _named_after(app, files):
+    for stem, own_profile in stems:
         for name, profile in [(stem, ""), *hyphen_splits(stem)]:
             if (
                 name != app

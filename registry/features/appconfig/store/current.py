@@ -13,13 +13,13 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.characters import is_printable
-from registry.features.appconfig.store.objects import discard, get_revision
+from registry.features.appconfig.store.objects import discard, get_revision, get_tree
 from registry.features.appconfig.store.releases import touch_release
 from registry.features.appconfig.store.repositories import (
     CLAIMS_TOPIC,
     REPOSITORIES,
     claimant_of,
-    get_repository,
+    get_head,
     head_of,
     head_topic,
 )
@@ -83,7 +83,7 @@ def current_of(reader: Reader, app: str) -> Current:
         return Current(app=app)
     if (row := CURRENT.get(reader, app)) is not None:
         return row
-    repository = get_repository(reader, claimant_of(reader, app))
+    repository = get_head(reader, claimant_of(reader, app))
     head = repository.head
     return Current(
         app=app, repository=repository.name, number=head, files_number=head, last_head=head
@@ -116,9 +116,10 @@ def known_applications(reader: Reader) -> Iterator[Current]:
 
 def is_behind(reader: Reader, current: Current, revision: Revision) -> bool:
     """Whether the repository's last full release has newer, different files for the application."""
-    if current.files_number >= get_repository(reader, current.repository).head:
+    repository = get_head(reader, current.repository)
+    if current.files_number >= repository.head:
         return False
-    content = head_of(reader, current.repository).content_of(current.app)
+    content = get_tree(reader, repository.tree).content_of(current.app)
     return bool(content.files) and content != revision.content
 
 

@@ -83,13 +83,18 @@ def get_revision(reader: Reader, revision_id: str) -> Revision:
 
 def get_tree(reader: Reader, tree_id: str) -> Tree:
     """The stored tree; an empty one for the id ""."""
-    packed = packed_object(reader, tree_id) if tree_id else b""
-    return _decode_tree(packed) if packed else Tree()
+    if not (tree_id and is_stored(reader, tree_id)):
+        return Tree()
+    if not (kept := _kept_tree(tree_id)):
+        packed = packed_object(reader, tree_id)
+        kept[:] = [msgspec.msgpack.decode(zlib.decompress(packed), type=Tree)]
+    return kept[0]
 
 
 @lru_cache(_TREES_KEPT)
-def _decode_tree(packed: bytes) -> Tree:
-    return msgspec.msgpack.decode(zlib.decompress(packed), type=Tree)
+def _kept_tree(tree_id: str) -> list[Tree]:
+    """The place for a decoded tree. Its id is its digest, so its bytes need not be read again."""
+    return []
 
 
 def encode_object(value: Revision | Tree) -> tuple[str, bytes]:

@@ -36,6 +36,14 @@ class Repository(msgspec.Struct, frozen=True):
     modify_index: int = 0  # also rises when one of its applications gets a `Current` row
 
 
+class Head(msgspec.Struct, frozen=True):
+    """A `Repository` without its claims, which a reader of one application need not decode."""
+
+    name: str
+    head: int = 0
+    tree: str = ""
+
+
 class Holder(msgspec.Struct, frozen=True):
     claim: str
     repository: str
@@ -43,6 +51,8 @@ class Holder(msgspec.Struct, frozen=True):
 
 REPOSITORIES: Final = Table("config-repositories", Repository)
 CLAIMS: Final = Table("config-claims", Holder)
+
+_decode_head = msgspec.msgpack.Decoder(Head).decode
 
 
 def head_topic(repository: str) -> Topic:
@@ -77,12 +87,17 @@ def get_repository(reader: Reader, name: str) -> Repository:
     return REPOSITORIES.get(reader, name) or Repository(name)
 
 
+def get_head(reader: Reader, name: str) -> Head:
+    raw = reader.get(REPOSITORIES.key(name))
+    return Head(name) if raw is None else _decode_head(raw)
+
+
 def owned_claims(reader: Reader, repository: Repository) -> list[str]:
     return [each for each in repository.claims if holder_of(reader, each) == repository.name]
 
 
 def head_of(reader: Reader, repository: str) -> Tree:
-    return get_tree(reader, get_repository(reader, repository).tree)
+    return get_tree(reader, get_head(reader, repository).tree)
 
 
 def put_repository(tx: Transaction, new: Repository) -> None:

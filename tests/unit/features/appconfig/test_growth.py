@@ -17,7 +17,9 @@ from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, P
 from registry.features.appconfig.releases.comparing import Case, Merger, compare, readers_with
 from registry.features.appconfig.releases.contained import without_contained
 from registry.features.appconfig.releases.pieces import PIECES, StorePiece
+from registry.features.appconfig.store import objects
 from registry.features.appconfig.store.objects import Stored
+from registry.features.appconfig.store.repositories import REPOSITORIES
 from registry.features.appconfig.store.revisions import Override, Revision
 from registry.state.level import RaiseLevel
 from support.access.guarded import guarded_agent
@@ -36,8 +38,8 @@ def case_of(files: dict[str, str], *overrides: Override) -> Case:
     """The files of `web`, before and after they get the overrides."""
     found = read_directory({path: text.encode() for path, text in files.items()}, sorted(files), {})
     content = found.tree.content_of("web")
-    objects = {digest: zlib.compress(data) for digest, data in found.documents.items()}
-    return Case("web", Revision(content), Revision(content, overrides), objects)
+    stored = {digest: zlib.compress(data) for digest, data in found.documents.items()}
+    return Case("web", Revision(content), Revision(content, overrides), stored)
 
 
 @pytest.mark.parametrize("profile", ["", "prod"])
@@ -86,6 +88,20 @@ def test_a_set_in_one_profile_merges_no_other(merges: Mock) -> None:
     files = {"web/default.yaml": "a: 0"} | {f"web/p{n}.yaml": f"a: {n}" for n in range(200)}
     found = compare(case_of(files, Override(name="a", value="-1", profile="p7")), 1 << 20)
     assert (found.changed, len(found.unchanged), merges.call_count) == ([("p7",)], 200, 2)
+
+
+def test_a_comparison_encodes_only_the_changed_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    text = "".join(f"k{n}: {n}\nt{n}: text\n" for n in range(200))
+    case = case_of({"web/default.yaml": text}, Override(name="k7", value="-1"))
+    monkeypatch.setattr(merging, "json_of", encoded := Mock(wraps=merging.json_of))
+    found = compare(case, 1 << 20)
+    assert ([each.name for each in found.changes], encoded.call_count) == (["k7"], 2)
+
+
+@pytest.mark.parametrize(("old", "new"), [("1", "true"), ("1", '"1"'), ("[1]", "[true]")])
+def test_values_that_only_python_calls_equal_are_a_change(old: str, new: str) -> None:
+    case = case_of({"web/default.yaml": f"a: {old}"}, Override(name="a", value=new))
+    assert [each.name for each in compare(case, 1 << 20).changes] == ["a"]
 
 
 def applications(count: int) -> dict[str, str]:
@@ -188,3 +204,14 @@ async def test_a_list_of_applications_reads_their_release_once(monkeypatch):
         monkeypatch.setattr(listing, "get_release", counted := Mock(wraps=listing.get_release))
         listed = await agent.ok("GET release/applications")
     assert ([each["Message"] for each in listed], counted.call_count) == (["All"] * 20, 1)
+
+
+async def test_a_list_of_applications_reads_their_directory_once(monkeypatch):
+    async with guarded_agent() as agent:
+        for files in applications(20), applications(21):  # the others now have an older release
+            await agent.ok(APPLY, body={"Files": files})
+        monkeypatch.setattr(objects, "packed_object", counted := Mock(wraps=objects.packed_object))
+        monkeypatch.setattr(REPOSITORIES, "decode", decoded := Mock(wraps=REPOSITORIES.decode))
+        assert len(await agent.ok("GET release/applications")) == 21
+    assert sum(it.args[1].startswith(objects.TREE) for it in counted.call_args_list) <= 1
+    decoded.assert_not_called()
