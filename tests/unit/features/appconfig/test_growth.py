@@ -114,7 +114,10 @@ def applications(count: int) -> dict[str, str]:
 
 
 @pytest.mark.slow
-async def test_a_thousand_applications_are_one_release(vault) -> None:
+async def test_a_thousand_applications_are_one_release(vault, monkeypatch) -> None:
+    # It takes 4 s of CPU time, and any multiple of that on a busy machine.
+    monkeypatch.setattr(ApplyRelease, "takes_s", 300.0)
+    vault.http.timeout = None
     files = applications(1000)
     files |= {f"app-{n}/{it}.yaml": f"{it}: {n}" for n in range(1000) for it in ("dev", "test")}
     assert (await vault.ok(APPLY, body={"Files": files}))["Number"] == 1
