@@ -32,6 +32,7 @@ BUILD = Path(__file__).resolve().parents[2] / "build"
 _OTHER_SCENES = [FLOOR, etcd.SCENE, *engines.SCENES.values(), *map(aged.scene, aged.ENGINES)]
 _ALL = [*NAMES, *(name for scene in _OTHER_SCENES for name in scene.rows), scale.NAME]
 _ALL += [*sizing.ENGINES, wide.NAME]
+_GROUPS = {"required": REQUIRED, "main": list(tables.MAIN_JOBS)}
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -58,7 +59,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--vs", metavar="COMMAND", help="the peer; else consul on the PATH, or conda-forge's")
     add("--vs-etcd", default="etcd", metavar="COMMAND", help="the peer of the rows etcd_*")
-    add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as required,put_*")
+    add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as main,required,put_*")
     add("--skip", type=_rows, default=[], metavar="ROWS")
     add("--list", action="store_true", help="print the names of the rows")
     add("--rounds", type=_at_least(1), default=1, help="of each row (1); the median counts")
@@ -75,7 +76,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--plugins", type=_plugins, default=[], metavar="NAMES", help="installed ones to load")
     add("--out", type=Path, default=BUILD / "bench", metavar="DIR")
     add("--merge", type=Path, nargs="+", metavar="DIR", help="only combine these earlier runs")
-    add("--publish", type=Path, metavar="PAGE", help="put the report into this benchmarks.md")
+    add("--publish", type=Path, metavar="PAGE", help="renew the tables of this benchmarks.md")
     add("--profile", action="store_true", help="write py-spy's stacks of the registry to --out")
     add("--network", type=_loopback, default="127.15.0", help="of the agents (127.15.0)")
     return parser
@@ -84,7 +85,7 @@ def _parser() -> argparse.ArgumentParser:
 def _rows(patterns: str) -> list[str]:
     names = []
     for pattern in patterns.split(","):
-        found = REQUIRED if pattern == "required" else [n for n in _ALL if fnmatchcase(n, pattern)]
+        found = _GROUPS.get(pattern) or [n for n in _ALL if fnmatchcase(n, pattern)]
         if not found:
             raise argparse.ArgumentTypeError(f"no row matches {pattern}; --list prints them")
         names += found
@@ -219,12 +220,13 @@ def _write(results: Results, directory: Path) -> None:
 
 
 def _publish(results: Results, page: Path) -> None:
-    """Replace the page's sections "Results" and "The main jobs", and the picture beside it."""
-    text = _with_section(page.read_text(encoding="utf-8"), "Results", tables.markdown(results))
+    """Replace those of the page's two tables that were measured."""
+    text = page.read_text(encoding="utf-8")
     if jobs := tables.main_jobs(results):
         text = _with_section(text, "The main jobs", jobs)
+    if results.wide:
+        text = _with_section(text, "Each feature, at two sizes", tables.wide_text(results))
     page.write_text(text, encoding="utf-8")
-    page.with_name(tables.PICTURE).write_text(picture.svg(results), encoding="utf-8")
 
 
 def _with_section(text: str, title: str, content: str) -> str:

@@ -31,10 +31,12 @@ _JOB_COLUMNS = ("job", "row", "ratio", "lowest to highest", "CPU, µs: registry 
 _SIZING_COLUMNS = ("log", "agents", "jobs a second", "the leader's core", "p99 of a job, ms")
 
 #: The rows with which `benchmarks.md` begins.
-_MAIN_JOBS = {
+MAIN_JOBS = {
     "health_traced": "Find the healthy instances of a service",
     "dns_a_30": "Find a service by DNS",
     "leader_register": "Register instances (the leader's work)",
+    "leader_get": "Read keys through a client agent (the leader's work)",
+    "leader_put": "Write keys through a client agent (the leader's work)",
     "check_http_1000": "Run an HTTP health check",
     "get_tree_100": "Fetch a configuration of 100 keys",
     "get_tree_1000": "Fetch a configuration of 1,000 keys",
@@ -43,6 +45,7 @@ _MAIN_JOBS = {
     "session_lock": "Take turns at a lock",
     "put_traced": "Write one small key",
     "get_200k": "Read one small key",
+    "agent_start": "Start an agent",
     "bare_get": "*The floor: a bare Python application reads that key*",
 }
 
@@ -168,7 +171,7 @@ def _overloads(row: RowResult) -> Iterator[str]:
 def main_jobs(results: Results) -> str:
     """Return the section "The main jobs" of `benchmarks.md`; "" if none of them was measured."""
     rows = results.all_rows
-    cells = [_job_cells(job, name, rows[name]) for name, job in _MAIN_JOBS.items() if name in rows]
+    cells = [_job_cells(job, name, rows[name]) for name, job in MAIN_JOBS.items() if name in rows]
     return f"{_table(_JOB_COLUMNS, cells)}\n\n{_wrap(setting_text(results))}\n" if cells else ""
 
 
@@ -196,7 +199,7 @@ def sizing_table(rows: dict[str, dict[int, Figures]]) -> str:
 
 
 def markdown(results: Results) -> str:
-    """Return the section "Results" of `benchmarks.md`, without its heading."""
+    """Return the whole report."""
     parts = ["\n".join(_wrap(f"* {line}", indent="  ") for line in summary(results))]
     parts.append(_wrap(setting_text(results)))
     if results.rows:
@@ -226,9 +229,13 @@ def markdown(results: Results) -> str:
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     if results.wide:
-        note = "Pairs are *usual size / ten times that*. The worst ratio comes first."
-        parts += ["### The wide benchmark", note, wide_report.markdown(results.wide)]
+        parts += ["### The wide benchmark", wide_text(results)]
     return "\n\n".join(parts) + "\n"
+
+
+def wide_text(results: Results) -> str:
+    note = "Pairs are *usual size / ten times that*. The worst ratio comes first."
+    return f"{note}\n\n{wide_report.markdown(results.wide)}\n"
 
 
 def scale_text(scale: ScaleResult) -> str:

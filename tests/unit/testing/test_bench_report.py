@@ -9,7 +9,16 @@ import pytest
 from benchmarks import picture, programs, tables
 from benchmarks.__main__ import main
 from benchmarks.goals import GOALS
-from benchmarks.results import Figures, Results, RowResult, ScaleResult, Setting, Spread
+from benchmarks.results import (
+    Cost,
+    Figures,
+    Results,
+    RowResult,
+    ScaleResult,
+    Setting,
+    Spread,
+    WideRow,
+)
 from benchmarks.rows import NAMES
 
 SETTING = Setting("registry 9", "Consul v8", "2 cores", ["yaml"], ["history"])
@@ -86,7 +95,7 @@ def test_partial_runs_become_one_report(tmp_path: Path) -> None:
     assert main(["--merge", failed, *parts, f"--out={tmp_path}"]) == 1  # a repeat hides no failure
 
 
-def test_the_published_page_leads_with_medians_and_losses(tmp_path: Path) -> None:
+def test_the_report_leads_with_medians_and_losses(tmp_path: Path) -> None:
     first = results_of(put_cas=row([2], [1]), acl_put=row([1], [3]), dns_a_3=row([1], [900]))
     first.skipped = {"etcd_put": "no etcd", "on_etcd_put": "no grpc"}
     second = results_of()
@@ -94,34 +103,38 @@ def test_the_published_page_leads_with_medians_and_losses(tmp_path: Path) -> Non
     second.etcd_version = "etcd 7"
     on_engine = Figures(10, cpu_us_by_agent={"s1": 7, "postgres": 3})
     second.engines = {"on_postgres_put": RowResult([on_engine], [Figures(5)])}
-    page = tmp_path / "benchmarks.md"
-    page.write_text("# Title\n\n## Results\n\nstale\n\n### stale\n\n## Next\n")
     parts = saved(first, tmp_path / "a"), saved(second, tmp_path / "b")
-    assert main(["--merge", *parts, f"--out={tmp_path / 'c'}", f"--publish={page}"]) == 0
-    text = " ".join(page.read_text().split())
+    assert main(["--merge", *parts, f"--out={tmp_path}"]) == 0
+    text = " ".join((tmp_path / "results.md").read_text().split())
     assert text.startswith(
-        "# Title ## Results * Beside Consul v8, the median ratio is 3.00. "
+        "* Beside Consul v8, the median ratio is 3.00. "
         "The registry needs more CPU time in 1 of 3 rows: put_cas (0.50). "
         "* Beside etcd 7, the median ratio is 0.25. "
     )
-    assert text.endswith("| `on_postgres_put` | **0.50** | 10.0 / 5.0 | | | 30% | ## Next")
+    assert text.endswith("| `on_postgres_put` | **0.50** | 10.0 / 5.0 | | | 30% |")
     assert "| `etcd_put` | **0.25** |" in text
     assert "Skipped on_etcd_put: no grpc." in text
     assert "no etcd" not in text
-    assert "stale" not in text
-    assert "put_cas" in page.with_suffix(".svg").read_text()
+    assert "put_cas" in (tmp_path / tables.PICTURE).read_text()
 
 
-def test_the_page_has_the_main_jobs_the_floor_and_the_sizing(tmp_path: Path) -> None:
+def test_the_page_gets_the_main_jobs_with_the_floor_and_the_wide_table(tmp_path: Path) -> None:
     results = results_of(get_200k=row([10, 20, 40], [9, 10, 12]))
     results.floor = {"bare_get": row([1], [100])}
     step = Figures(rate=100, p99_ms=9, cpu_us_by_agent={"s1": 1000, "s2 (leader)": 5200})
     results.sizing = {"sizing_raft": {1500: step}}
     page = tmp_path / "benchmarks.md"
-    page.write_text("# Title\n\n## The main jobs\n\nstale\n\n## Results\n\nstale\n")
+    costs = {"ours": [Cost(1, 9), Cost(4, 9)], "peer": [Cost(2, 9), Cost(2, 9)]}
+    results.wide = [WideRow("keys.tree", "HTTP", "5 keys", costs)]
+    titles = "The main jobs", "Each feature, at two sizes"
+    page.write_text("".join(f"\n## {each}\n\nstale\n" for each in titles) + "\n## Next\n")
     part = saved(results, tmp_path / "a")
     assert main(["--merge", part, f"--out={tmp_path / 'c'}", f"--publish={page}"]) == 0
-    jobs, _, rest = page.read_text().partition("## Results")
+    jobs, _, wide = page.read_text().partition(titles[1])
+    rest = (tmp_path / "c" / "results.md").read_text()
+    assert "stale" not in jobs + wide
+    assert "| `keys.tree` | HTTP | 5 keys | 2.00 / 0.50 |" in wide
+    assert wide.endswith("geometric mean is 1.00.\n\n## Next\n")
     assert "| Read one small key | `get_200k` | **0.50** | 0.30 to 0.90 | 20.0 / 10.0 |" in jobs
     assert "| `bare_get` | 100.00 | one round |" in jobs
     assert "the median ratio is 0.50" in rest  # the bare application does not count
