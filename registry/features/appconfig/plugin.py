@@ -67,7 +67,11 @@ def registry_server(server: ServerParts) -> ServerExtension:
     return ServerExtension(
         guards=[reserved_keys.guard(server.state)],
         preparations=steps(server, sender),
-        leader_tasks=[partial(run_rollouts, server), partial(run_queues, server, sender)],
+        leader_tasks=[
+            partial(run_rollouts, server),
+            partial(run_queues, server, sender),
+            partial(sender.delete_leftovers, server.state.machine.reader),
+        ],
     )
 
 

@@ -11,7 +11,7 @@ from registry.api_objects import level_3
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.releases.branches import BY_HAND, note_files
-from registry.features.appconfig.releases.pieces import delete_abandoned_pieces, take_pieces
+from registry.features.appconfig.releases.pieces import take_pieces
 from registry.features.appconfig.releases.proposals import Plan, Proposal
 from registry.features.appconfig.releases.retention import make_room
 from registry.features.appconfig.rollouts import queueing
@@ -184,7 +184,6 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
         prepared = self.prepared and self.prepared.completed(tx)
         if prepared is None or _has_moved(tx, prepared):
             return MOVED
-        delete_abandoned_pieces(tx)
         _end_rollouts(tx, prepared, self.message)
         if not all(retain(tx, each, prepared.objects) for each in _used_objects(prepared)):
             return MOVED  # The last release that used one of these objects was removed meanwhile.

@@ -212,7 +212,7 @@ class Draft:
 
     def prepared(self, reader: Reader) -> Packed:
         """Convert the draft for the Raft log. Raises `InvalidInput` if it is too large."""
-        store = _Packer(dict(self.objects))
+        store = _Packer(dict(self.objects), has_level_7=state_level(reader) >= 7)
         apps = list(self.apps.values())
         rows = [
             each.row if each.current.has_row else replace(each.row, revision=store.add(each.old))
@@ -260,6 +260,7 @@ class Draft:
 
 class _Packer(msgspec.Struct):
     objects: dict[str, Stored]
+    has_level_7: bool
     used: set[str] = msgspec.field(default_factory=set)
     parts: int = 0
     level: int = 0  # see `Prepared.objects_level`
@@ -273,7 +274,7 @@ class _Packer(msgspec.Struct):
         if (level := need_of(value).level) > 1:
             self.level = max(self.level, level)
         if isinstance(value, Revision):
-            _validate_size(value, len(raw))
+            _validate_size(value, len(raw), has_level_7=self.has_level_7)
         self.parts += len(parts := value.parts)
         if self.parts > PARTS_MAX:
             raise too_large(f"{PARTS_MAX} files and documents, counted for each application")
@@ -288,13 +289,14 @@ class _Packer(msgspec.Struct):
         return replace(remainder.continuation, rollout=rollout, pins=pins)
 
 
-def _validate_size(revision: Revision, size_bytes: int) -> None:
+def _validate_size(revision: Revision, size_bytes: int, *, has_level_7: bool) -> None:
     secrets = sum(bool(each.secret) for each in revision.overrides)
     if max(secrets, len(revision.overrides) - secrets) > SECRETS_MAX:
         text = f"an application can have {SECRETS_MAX} overrides, and as many secrets: drop some"
         raise InvalidInput(text)
     values_bytes = sum(value_bytes(each.value) for each in revision.overrides)
-    if values_bytes > OVERRIDES_BYTES_MAX:
+    # A leader of level 6 counts the whole revision, and must be able to release the application.
+    if (values_bytes if has_level_7 else size_bytes) > OVERRIDES_BYTES_MAX:
         limit = f"{OVERRIDES_BYTES_MAX >> 10} KiB"
         raise InvalidInput(f"the overrides of an application take over {limit}: move them to files")
     if size_bytes > REVISION_BYTES_MAX:

@@ -14,12 +14,14 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from registry.errors import Rejected
 from registry.features.appconfig.files.content import digest_of
 from registry.features.appconfig.releases.applying import BULK_FIELDS, Prepared
-from registry.features.appconfig.releases.pieces import PIECES_MAX, StorePiece
+from registry.features.appconfig.releases.pieces import PIECES_MAX, StorePiece, has_pieces
 from registry.features.appconfig.releases.uploads import PACKED_LIMIT, too_large
-from registry.state.base import WriteCommand
+from registry.state.base import Refused, WriteCommand
 from registry.state.limits import USUAL_ENTRY_BYTES
+from registry.storage.store import Reader
 from registry.values.fields.levels import need_of
 
 #: The room in the entry for what is added later, such as the message and the author.
@@ -61,14 +63,35 @@ class PieceSender:
     def __init__(self, propose: WriteCommand) -> None:
         self._propose = propose
         self._turn = asyncio.Lock()
+        self._may_have_leftovers = asyncio.Event()
 
     @asynccontextmanager
     async def sent(self, pieces: Sequence[bytes]) -> AsyncIterator[None]:
-        """Store the pieces. The block proposes their release, before others may replace them."""
+        """Store the pieces. The block proposes their release, before others may replace them.
+
+        Raises `Rejected` if a piece is refused.
+        """
         if not pieces:
             yield
             return
         async with self._turn:
-            for number, data in enumerate(pieces):
-                await self._propose(StorePiece(number=number, data=data))
-            yield
+            try:
+                for number, data in enumerate(pieces):
+                    await self._store(number, data)
+                yield
+            finally:
+                self._may_have_leftovers.set()
+
+    async def delete_leftovers(self, reader: Reader) -> None:
+        """Delete the pieces of failed releases, also those of a former leader, until cancelled."""
+        if has_pieces(reader):
+            self._may_have_leftovers.set()
+        while await self._may_have_leftovers.wait():
+            async with self._turn:
+                self._may_have_leftovers.clear()
+                # Do not look first: the piece of a cancelled release may still be on its way.
+                await self._store(0, b"")
+
+    async def _store(self, number: int, data: bytes) -> None:
+        if isinstance(result := await self._propose(StorePiece(number=number, data=data)), Refused):
+            raise Rejected(result.reason)

@@ -3,7 +3,8 @@
     config-pieces  number -> Piece
 
 The table has the pieces of at most one release. Nothing reads them but the release's own command,
-which names them by their digest and deletes them. So an election leaves no half of a release.
+which names them by their digest and deletes them. So an election leaves no half of a release. The
+leader deletes the pieces that no release has taken, because they may hold passwords.
 """
 
 from typing import Annotated, Final, override
@@ -13,17 +14,15 @@ import msgspec
 from registry.features.appconfig.files.content import digest_of
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
-from registry.state.tables import Table
+from registry.state.tables import Table, rows_under
+from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
 
 #: The most pieces of a release. All servers decompress them while other writes wait.
 PIECES_MAX: Final = 16
-#: A release whose first piece is this old has failed, so any other release deletes its pieces.
-_ABANDONED_MS: Final = 600_000
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    time_ms: int
     data: bytes
 
 
@@ -31,7 +30,10 @@ PIECES: Final = Table("config-pieces", Piece)
 
 
 class StorePiece(Command[None], tag="config-release-piece", frozen=True, kw_only=True):
-    """Store a piece of the next large release. The first piece replaces all earlier ones."""
+    """Store a piece of the next large release. The first piece replaces all earlier ones.
+
+    An empty first piece only deletes them.
+    """
 
     number: Annotated[int, Bound(ge=0, le=PIECES_MAX - 1)]
     data: bytes
@@ -43,7 +45,8 @@ class StorePiece(Command[None], tag="config-release-piece", frozen=True, kw_only
     def apply(self, tx: Transaction) -> None:
         if self.number == 0:
             _delete_all(tx)
-        PIECES.put(tx, Piece(tx.now_ms, self.data), _part_of(self.number))
+        if self.data:
+            PIECES.put(tx, Piece(self.data), _part_of(self.number))
 
 
 def take_pieces(tx: Transaction, digest: str) -> bytes | None:
@@ -55,9 +58,8 @@ def take_pieces(tx: Transaction, digest: str) -> bytes | None:
     return data
 
 
-def delete_abandoned_pieces(tx: Transaction) -> None:
-    if (first := PIECES.get(tx, _part_of(0))) and tx.now_ms - first.time_ms > _ABANDONED_MS:
-        _delete_all(tx)
+def has_pieces(reader: Reader) -> bool:
+    return any(rows_under(reader, PIECES.prefix, limit=1))
 
 
 def _delete_all(tx: Transaction) -> None:

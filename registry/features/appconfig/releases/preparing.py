@@ -5,7 +5,7 @@ an affected application has changed since, `apply` refuses the result and the wo
 """
 
 import asyncio
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Any, Final
 
@@ -46,7 +46,7 @@ from registry.state.acl.tables import LOGIN_NAMES_LEVEL
 from registry.state.authors import Author, author_of
 from registry.state.base import ReadOptions, Refused, Transaction
 from registry.state.level import state_level
-from registry.storage.store import Reader
+from registry.storage.store import Reader, Snapshot
 
 #: An attempt fails if another release of the same application commits first. Ten attempts let a
 #: rollback succeed even among concurrent releases.
@@ -72,33 +72,24 @@ async def _prepare_commit(server: ServerParts, command: RecordCommit) -> RecordC
 async def _release(server: ServerParts, sender: PieceSender, write: Write, proceed: Proceed) -> Any:
     command = write.command
     assert isinstance(command, ApplyRelease)
-    proposal = command.proposal or Proposal()
     deadline_s = asyncio.get_running_loop().time() + ApplyRelease.takes_s
     for _ in _ATTEMPTS:
         # A new leader must first apply the earlier writes.
         await server.state.read_barrier(ReadOptions())
         encryptor = server.secrets and server.secrets.encryptor
-        try:
-            async with asyncio.timeout_at(deadline_s):
-                with closing(server.state.machine.snapshot()) as snapshot:
-                    attempt = Attempt(
-                        proposal,
-                        snapshot,
-                        write.tenant,
-                        write.permissions,
-                        write.is_dry_run,
-                        sender=command.origin.identity if command.origin else "",
-                        caller=name_of(snapshot, write.permissions.accessor),
-                        message=command.message,
-                    )
-                    found = await _prepare(server, attempt, command)
-        except TimeoutError:
-            return _TOO_SLOW
-        except Conflict as conflict:
-            return Refused(str(conflict), "conflict")
-        if not isinstance(found, ApplyRelease):
-            return found
-        async with sender.sent(attempt.pieces):
+        async with AsyncExitStack() as turn:
+            try:
+                async with asyncio.timeout_at(deadline_s):
+                    with closing(server.state.machine.snapshot()) as snapshot:
+                        attempt = _attempt_of(write, command, snapshot)
+                        found = await _prepare(server, attempt, command)
+                    if not isinstance(found, ApplyRelease):
+                        return found
+                    await turn.enter_async_context(sender.sent(attempt.pieces))
+            except TimeoutError:
+                return _TOO_SLOW
+            except Conflict as conflict:
+                return Refused(str(conflict), "conflict")
             if server.secrets and server.secrets.encryptor is not encryptor:
                 # Encrypt the secrets again: a key rotation may be about to remove the key that was
                 # used.
@@ -108,6 +99,19 @@ async def _release(server: ServerParts, sender: PieceSender, write: Write, proce
         if result != MOVED:
             return replace(result, plan=attempt.plan) if isinstance(result, Outcome) else result
     return MOVED
+
+
+def _attempt_of(write: Write, command: ApplyRelease, snapshot: Snapshot) -> Attempt:
+    return Attempt(
+        command.proposal or Proposal(),
+        snapshot,
+        write.tenant,
+        write.permissions,
+        write.is_dry_run,
+        sender=command.origin.identity if command.origin else "",
+        caller=name_of(snapshot, write.permissions.accessor),
+        message=command.message,
+    )
 
 
 async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:

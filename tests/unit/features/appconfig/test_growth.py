@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import random
 import zlib
+from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
@@ -16,7 +17,7 @@ from registry.features.appconfig.releases import packing, preparing
 from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Prepared
 from registry.features.appconfig.releases.comparing import Case, Merger, compare, readers_with
 from registry.features.appconfig.releases.contained import without_contained
-from registry.features.appconfig.releases.pieces import PIECES, StorePiece
+from registry.features.appconfig.releases.pieces import PIECES, StorePiece, has_pieces
 from registry.features.appconfig.store import objects
 from registry.features.appconfig.store.objects import Stored
 from registry.features.appconfig.store.repositories import REPOSITORIES
@@ -181,10 +182,41 @@ def test_pieces_have_no_effect_but_on_their_own_release(small_entries) -> None:
     assert replica.apply(ApplyRelease(prepared=prepared)) == MOVED
     small = ApplyRelease(prepared=Prepared())
     assert (replica.apply(small).number, stored()) == (1, len(pieces) - 1)
-    replica.now_ms += 3_600_000
-    assert (replica.apply(small).number, stored()) == (2, 0)
     replica.apply_all(commands)
-    assert (replica.apply(ApplyRelease(prepared=prepared)).number, stored()) == (3, 0)
+    assert (replica.apply(ApplyRelease(prepared=prepared)).number, stored()) == (2, 0)
+
+
+@pytest.mark.parametrize("of_former_leader", [False, True])
+async def test_the_leader_deletes_the_pieces_of_a_failed_release(of_former_leader: bool) -> None:
+    replica, deleted = Replica(), asyncio.Event()
+    replica.apply(RaiseLevel(to=7))
+
+    async def propose(command: StorePiece) -> None:
+        replica.apply(command)
+        if not command.data:
+            deleted.set()
+
+    sender = packing.PieceSender(propose)
+    with suppress(OSError):
+        async with (packing.PieceSender(propose) if of_former_leader else sender).sent(
+            [b"a", b"b"]
+        ):
+            raise OSError
+    assert has_pieces(replica.machine.reader)
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(sender.delete_leftovers(replica.machine.reader))
+        await deleted.wait()
+        task.cancel()
+    assert not has_pieces(replica.machine.reader)
+
+
+async def test_overrides_stay_within_what_level_6_accepts_until_the_finish() -> None:
+    changes = [{"Application": "a", "Name": f"k{n}", "Value": "x" * 32760} for n in range(16)]
+    for level, status in (6, 400), (7, 200):
+        with founded_at(level):
+            async with guarded_agent() as agent:
+                await agent.ok(APPLY, body={"Files": {"a/default.yaml": "a: 1"}})
+                assert await agent.status(APPLY, body={"Set": changes}) == status
 
 
 async def test_the_limits_of_overrides_count_their_values_as_they_were_given(vault) -> None:
