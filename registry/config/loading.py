@@ -432,7 +432,7 @@ def located(sources: Sequence[ConfigSource], error: ConfigError) -> ConfigError:
     return error
 
 
-def valid_service(
+def _valid_service(
     source: ConfigSource, where: str, mapping: Mapping[str, Any], types: list[CheckType]
 ) -> ServiceDefinition:
     """Return a service of `source` as it is written. Raises `ConfigError`."""
@@ -518,7 +518,7 @@ class _Definitions:
 
     def _service(self, source: ConfigSource, where: str, mapping: Mapping[str, Any]) -> None:
         types = self._types_for(mapping)
-        given = valid_service(source, where, mapping, types)
+        given = _valid_service(source, where, mapping, types)
         changed = transformed_now(self._transforms, given, "file", types)
         inputs = changed, self._loaded.config, source.is_last_good
         place = source.locate(where)

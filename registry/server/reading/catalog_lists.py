@@ -11,6 +11,7 @@ from registry.server.long_reads import LongReader
 from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.catalog.credentials import as_esm_reads
 from registry.state.catalog.health import ChecksInState
+from registry.state.catalog.permissions import reads_whole_catalog
 from registry.state.catalog.queries import (
     ListInstances,
     ListNodes,
@@ -40,8 +41,8 @@ class _RecordsByNode(PagedCache):
     """A list of stored records in the order of their nodes."""
 
     @override
-    def covers(self, query: _ByNode, permissions: Permissions) -> bool:
-        return isinstance(query, ListInstances) or not query.near
+    def covers(self, query: Any, permissions: Permissions) -> bool:
+        return not query.near
 
     @override
     def rows(self, query: _ByNode, reader: LongReader, name: str | None) -> Iterable[NamedRow]:
@@ -99,6 +100,11 @@ class InstanceList(_RecordsByNode):
 
     kind = ListInstances
     followed = (node_topic(""), node_services_topic(""))
+
+    @override
+    def covers(self, query: ListInstances, permissions: Permissions) -> bool:
+        """For a part of the instances, reading the store is cheaper than cutting up the pages."""
+        return not query.node_meta and reads_whole_catalog(permissions)
 
 
 class ServiceList(PagedCache):

@@ -36,7 +36,8 @@ from registry.state.pages import Pages, page_of, split_page
 from registry.state.topics import Topic
 from registry.values.sizes.bounded_dict import BoundedDict
 
-#: The size limit for all lists of one cache together. Their JSON needs about as much again.
+#: The size limit for all lists of one cache together. Their JSON needs about as much again,
+#: and so can the result of the last filter.
 BYTES_MAX: Final = 32 * 1024 * 1024
 
 #: The size of a new page. After a change, the page is encoded and compressed again, which takes
