@@ -1,8 +1,6 @@
 """The base class of the objects in responses, and the parts that many of them share."""
 
-from collections.abc import Callable
-from functools import cache
-from typing import Any, Self, override
+from typing import Any, Self
 
 import msgspec
 
@@ -12,29 +10,13 @@ from registry.values.text.api_names import api_name
 class ApiObject(msgspec.Struct, frozen=True, gc=False, rename=api_name):
     """An object in a response. Its fields are encoded in the order of their definition."""
 
-    @override
-    def __init_subclass__(cls) -> None:
-        super().__init_subclass__()
-        cls.of = vars(ApiObject)["of"]  # type: ignore[method-assign]  # a base's has other fields
-
     @classmethod
     def of(cls, source: object, /, **stated: Any) -> Self:
         """Build the object from the attributes of `source`. Keyword arguments override them."""
-        build: Callable[..., Self] = _compiled_of(cls)
-        cls.of = staticmethod(build)  # type: ignore[method-assign]
-        return build(source, **stated)
-
-
-@cache
-def _compiled_of(kind: type[ApiObject]) -> Any:
-    """Write `of` for one class, as `dataclasses` writes `__init__`.
-
-    Lists call it for each row, and a loop over the fields takes three times as long.
-    """
-    names = kind.__struct_fields__
-    parameters = "".join(f", {name}=..." for name in names)
-    values = ", ".join(f"{name}=_source.{name} if {name} is ... else {name}" for name in names)
-    return eval(f"lambda _source, /{parameters}: _kind({values})", {"_kind": kind})
+        for name in cls.__struct_fields__:
+            if name not in stated:
+                stated[name] = getattr(source, name)
+        return cls(**stated)
 
 
 class AuthorObject(ApiObject, frozen=True, omit_defaults=True):
