@@ -5,7 +5,10 @@ The operations and their fields come from the OpenAPI document, and a valid requ
 two are enlarged at once, which must cost about the sum of both.
 """
 
+import logging
+import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from itertools import combinations
 from pathlib import Path
 from random import Random
@@ -53,8 +56,18 @@ DENIED_PER_BYTE = Work(calls=3, peak_bytes=30)
 Send = Callable[[dict[Place, Any]], tuple[int, int, Work]]
 
 
+@pytest.fixture
+def discarded_log(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """pytest collects the log in buffers, whose growth would count as the memory of a request."""
+    with closing(logging.FileHandler(os.devnull, encoding="utf-8", errors="replace")) as handler:
+        monkeypatch.setattr(logging.getLogger("registry.http"), "handlers", [handler])
+        monkeypatch.setattr(logging.getLogger("registry.http"), "propagate", False)
+        yield
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.usefixtures("discarded_log")
 def test_no_operation_multiplies_two_fields_of_a_request(tmp_path: Path) -> None:
     keys: dict[str, Any] = {"ui": True, "kv_versions": {"prefixes": [""]}}
     keys |= {"secrets": {"key_file": write_keys(tmp_path / "keys", new_key())}}
