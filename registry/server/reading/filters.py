@@ -301,19 +301,12 @@ def _compile(tree: Tree[Any], selectors: Selectors, depth: int, work: _Compilati
     kind = str(tree.data)
     if kind in ("or_expression", "and_expression"):
         parts = [_compile(child, selectors, depth - 1, work) for child in tree.children]
-        return partial(_decided_by, kind == "or_expression", parts)
+        decide = any if kind == "or_expression" else all
+        return lambda item: decide(part(item) for part in parts)
     if kind == "negation":
         inner = _compile(tree.children[0], selectors, depth - 1, work)
         return lambda item: not inner(item)
     return _compile_match(tree, selectors, work)
-
-
-def _decided_by(decisive: bool, parts: list[Predicate], item: Any) -> bool:
-    """Like `any` if `decisive` is true, else like `all`, without the cost of a generator."""
-    for part in parts:
-        if part(item) == decisive:
-            return decisive
-    return not decisive
 
 
 def _compile_match(tree: Any, selectors: Selectors, work: _Compilation) -> Predicate:
