@@ -1,6 +1,5 @@
 """What the agent demands of a file in any format, before it looks at the keys."""
 
-import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +19,6 @@ KEYS_MAX: Final = 10_000  # in one object
 #: Each error costs a search for a similar name, so the rest of such a file is not examined.
 ERRORS_MAX: Final = 100
 
-_READING: Final = os.O_RDONLY | getattr(os, "O_BINARY", 0)  # Windows would change line ends
 _TOO_LARGE: Final = "move it out of the configuration, or divide it"
 _TOO_MANY: Final = f"the file has over {VALUES_MAX} values or lines; {_TOO_LARGE}"
 #: The keys whose values are names too.
@@ -33,14 +31,10 @@ class Unclear(ConfigError):
 
 def read_text(path: str | Path) -> str:
     """Return the text of a file. Raises `ConfigError` and `OSError`."""
-    descriptor = os.open(path, _READING)  # a file object would cost more than the reading
-    try:
-        data = b""
+    with open(path, "rb") as file:
         # Not one read: Python would allocate the whole limit for each small file.
-        while len(data) <= BYTES_MAX and (part := os.read(descriptor, max(1 << 16, len(data)))):
-            data += part
-    finally:
-        os.close(descriptor)
+        if len(data := file.read(1 << 16)) == 1 << 16:
+            data += file.read(BYTES_MAX)
     return decoded(path, data)
 
 
