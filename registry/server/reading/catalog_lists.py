@@ -31,7 +31,7 @@ from registry.state.pages import Pages, encode_pages
 #: The tags of each service, by its name.
 _Tags = dict[str, list[str]]
 
-_ByNode = ListNodes | ListInstances | ChecksInState
+_ByNode = ListNodes | ChecksInState
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_tags = msgspec.msgpack.Decoder(list[_Tags]).decode
@@ -41,7 +41,7 @@ class _RecordsByNode(PagedCache):
     """A list of stored records in the order of their nodes."""
 
     @override
-    def covers(self, query: Any, permissions: Permissions) -> bool:
+    def covers(self, query: _ByNode, permissions: Permissions) -> bool:
         return not query.near
 
     @override
@@ -95,7 +95,7 @@ class CheckLists(_RecordsByNode):
         return query.state
 
 
-class InstanceList(_RecordsByNode):
+class InstanceList(PagedCache):
     """The cached list of all instances, which answers `ListInstances`."""
 
     kind = ListInstances
@@ -105,6 +105,18 @@ class InstanceList(_RecordsByNode):
     def covers(self, query: ListInstances, permissions: Permissions) -> bool:
         """For a part of the instances, reading the store is cheaper than cutting up the pages."""
         return not query.node_meta and reads_whole_catalog(permissions)
+
+    @override
+    def rows(
+        self, query: ListInstances, reader: LongReader, name: str | None
+    ) -> Iterable[NamedRow]:
+        return query.stored_rows(reader, name)
+
+    @override
+    def answer(
+        self, query: ListInstances, reader: LongReader, selected: list[CachedPage]
+    ) -> tuple[int, SharedPages]:
+        return query.index(reader), SharedPages(self.kind, selected)
 
 
 class ServiceList(PagedCache):

@@ -356,14 +356,6 @@ class ListInstances(
                 for _, _, raw in rows:
                     yield name, _encode({"node": Raw(stored), "service": Raw(raw)})
 
-    def select(
-        self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
-    ) -> list[ServiceInstance]:
-        """Filter the instances by `node_meta` and for a token."""
-        fitting = (each for each in rows if has_meta(each.node.meta, self.node_meta))
-        instances: list[ServiceInstance] = self.visible(permissions, fitting)
-        return instances
-
 
 def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[ServiceInstance]:
     for node in NODES.scan(reader):

@@ -109,6 +109,10 @@ async def test_answers_equal_those_of_the_store(
             expected = FilteringPermissions(rules)
             monkeypatch.setattr(long_reads, "FIRST_SLICE_S", -1.0 if step % 7 == 0 else math.inf)
             cache = caches[type(query)]
+            if not cache.covers(query, asked):
+                assert isinstance(query, ListInstances), where
+                assert query.node_meta or rules is SOME_PERMISSIONS, where
+                continue
             index, found = await cache.find(query, asked)
             assert cache.size <= paged_cache.BYTES_MAX
             right_index, right = query.run_as(expected, store)
