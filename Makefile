@@ -126,7 +126,7 @@ test-simulated: $(VENV)/.test-all
 	@output=$$($(WHEN_IDLE) $(BIN)/python -m pytest -n 2 --timeout 900 -m slow tests/simulation 2>&1); \
 		status=$$?; echo "$$output"; exit $$status
 
-campaign: $(VENV)/.test$(if $(filter libraries,$(NAME)),-libraries)  ## a long randomized test, with new seeds: NAME=crash SCALE=0.1; without NAME, the list
+campaign: $(VENV)/.test$(if $(filter libraries,$(NAME)),-libraries)$(if $(filter hosts,$(NAME)),-all)  ## a long randomized test, with new seeds: NAME=crash SCALE=0.1; without NAME, the list
 	@PYTHONPATH=tests $(BIN)/python -m support.runs.campaigns '$(NAME)' '$(SCALE)' $(ARGS)
 
 constraints: $(ENVIRONMENT)  ## pin new dependencies, with uv; ARGS=--upgrade takes the newest of all; then run the tests

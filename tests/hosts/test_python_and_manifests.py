@@ -1,4 +1,4 @@
-"""`python.md` with Debian's Python and gunicorn, and the manifests and policies of releases."""
+"""`python.md` with real application servers, and the manifests and policies of releases."""
 
 import inspect
 import re
@@ -16,9 +16,12 @@ from tools.docs.blocks import recipe
 
 pytestmark = pytest.mark.campaign
 
-PACKAGES = {"web-1": ["gunicorn", "python3-django", "python3-flask"]}
-#: What pip would install with the client. The hosts reach no index, and Debian's httpx is too old.
-CLIENT = "registry_agent_client msgspec httpx httpcore h11 anyio idna certifi typing_extensions"
+PACKAGES = {"web-1": ["gunicorn", "python3-django"]}
+#: Debian's Python is too old for the client, so the archive's stands in for the application's.
+PYTHON = "/opt/registry-current/bin/python"
+#: What pip would install for that application. The hosts reach no index.
+LIBRARIES = """registry_agent_client msgspec httpx httpcore h11 anyio idna certifi typing_extensions
+    gunicorn flask werkzeug jinja2 markupsafe itsdangerous click blinker"""
 
 
 def write(hosts: Installation, name: str, files: Mapping[str, str]) -> None:
@@ -73,12 +76,10 @@ def test_flask_rejects_a_bad_value_and_follows_a_good_one(hosts: Installation) -
     web.write("/srv/web/registry_setup.py", recipe("python-client").text)
     web.write("/srv/web/flask_app.py", recipe("flask").text)
     web.write("/srv/web/gunicorn.conf.py", recipe("gunicorn").text)
-    files = [Path(inspect.getfile(import_module(name))) for name in CLIENT.split()]
+    files = [Path(inspect.getfile(import_module(name))) for name in LIBRARIES.split()]
     paths = [str(each.parent if each.stem == "__init__" else each) for each in files]
     hosts.desk.run(f"scp -r {shlex.join(paths)} root@web-1:/srv/web/")
-    if web.attempt("cd /srv/web; python3 -c 'import msgspec'").returncode:
-        pytest.skip("the tests run on another version of Python than Debian's")
-    start(web, "web", token, "gunicorn flask_app")
+    start(web, "web", token, f"{PYTHON} -m gunicorn flask_app")
     web.wait_for(passing(token, "web"), '"Port":8000')
     assert "rolled back" in hosts.admin("registry release set web per_page=0 -grace=1s 2>&1 || :")
     hosts.admin("registry release set web greeting=hi -now")
