@@ -43,6 +43,9 @@ RECORDINGS = Path(__file__).parents[1] / "unit" / "membership" / "testdata" / "g
 
 #: Limit for the 95th percentile of the latency of writes and default reads during an attack.
 LATENCY_MAX_S = 0.2
+#: The kernel hands over new connections in order, so one or two requests wait for the 1,500 of a
+#: flood. The limit is half of the second after which TCP resends, or a Kubernetes probe fails.
+FLOOD_LATENCY_MAX_S = 0.5
 #: Minimum number of measured requests per attack.
 REQUESTS_MIN = 20
 #: Limits for the memory and the log that attacks can make an agent use.
@@ -225,7 +228,9 @@ def test_an_attack_does_no_harm(arena: Arena, stranger: Stranger) -> None:
         began_at = time.monotonic()
         stranger(attacked.target)
         latency_s = attacked.check(began_at, gossip_heals=gossip_heals)
-        assert_in_time(latency_s, LATENCY_MAX_S, "95 % of the requests")
+        is_flood = stranger is http.opens_thousands_of_connections
+        limit_s = FLOOD_LATENCY_MAX_S if is_flood else LATENCY_MAX_S
+        assert_in_time(latency_s, limit_s, "95 % of the requests")
     except BaseException:
         arena.end()
         raise
