@@ -27,7 +27,7 @@ from registry.values.fields.bounds import Unsigned
 from registry.values.fields.levels import Need, need_of
 
 #: The level of this version. A release with new requests, fields or behaviour raises it by one.
-FEATURE_LEVEL: Final = 7
+FEATURE_LEVEL: Final = 8
 
 #: The lowest level at which this version writes: a leader first raises an older state to it. So
 #: only `apply` and the readers of rows have cases for lower levels, and they keep them for good.
