@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from registry.cli.lost_writes import check_hint
+from registry.cli.lost_writes import is_lost_write
 from registry.cli.output import warn
 from registry.errors import CommandError as CommandError
 from registry.errors import RegistryError
@@ -34,8 +34,8 @@ def duration(value: str) -> int:
 
 
 def duration_flag(name: str, about: str, default_s: float = 0) -> Flag:
-    """A flag whose value is in nanoseconds."""
-    return Flag(name, about, duration, round(default_s * 1e9), metavar="duration")
+    """A flag whose value is in nanoseconds. It selects nothing, so a later value may replace it."""
+    return Flag(name, about, duration, round(default_s * 1e9), metavar="duration", lenient=True)
 
 
 def _format(value: str) -> str:
@@ -47,7 +47,9 @@ def _format(value: str) -> str:
 
 
 #: Each command that lists or shows something has this flag; see `Invocation.wants_json`.
-FORMAT = Flag("format", "Output format: pretty or json. Default: pretty", _format, "pretty")
+FORMAT = Flag(
+    "format", "Output format: pretty or json. Default: pretty", _format, "pretty", lenient=True
+)
 
 CLIENT_FLAGS = (
     Flag(
@@ -61,13 +63,24 @@ CLIENT_FLAGS = (
         "token",
         "ACL token for the request. Also from REGISTRY_HTTP_TOKEN or CONSUL_HTTP_TOKEN.",
         default="",
+        lenient=True,
     ),
-    Flag("token-file", "File that holds the token.", default="", metavar="path"),
-    Flag("ca-file", "Certificate authority to trust for https.", default="", metavar="path"),
-    Flag("ca-path", "Directory of certificate authorities.", default="", metavar="path"),
-    Flag("client-cert", "Certificate of this client.", default="", metavar="path"),
-    Flag("client-key", "Key of this client's certificate.", default="", metavar="path"),
-    Flag("tls-server-name", "Name to expect in the agent's certificate.", default=""),
+    Flag("token-file", "File that holds the token.", default="", metavar="path", lenient=True),
+    Flag(
+        "ca-file",
+        "Certificate authority to trust for https.",
+        default="",
+        metavar="path",
+        lenient=True,
+    ),
+    Flag(
+        "ca-path", "Directory of certificate authorities.", default="", metavar="path", lenient=True
+    ),
+    Flag("client-cert", "Certificate of this client.", default="", metavar="path", lenient=True),
+    Flag(
+        "client-key", "Key of this client's certificate.", default="", metavar="path", lenient=True
+    ),
+    Flag("tls-server-name", "Name to expect in the agent's certificate.", default="", lenient=True),
 )
 
 SERVER_FLAGS = (
@@ -79,7 +92,7 @@ SERVER_FLAGS = (
 )
 
 NAMESPACE_FLAG = Flag(
-    "namespace", "Sent to the agent, which does not support namespaces.", default=""
+    "namespace", "Sent to the agent, which does not support namespaces.", default="", lenient=True
 )
 
 
@@ -97,6 +110,7 @@ PARTITION_FLAG = Flag(
     "partition",
     'Only "default": partitions are not supported.',
     _only_default("Partitions are a Consul Enterprise feature"),
+    lenient=True,
 )
 
 #: `CommandSpec.http` -> the HTTP flags of the command.
@@ -128,8 +142,8 @@ def fails_as(failure: str) -> Iterator[None]:
     try:
         yield
     except RegistryError as error:
-        if hint := check_hint(error):
-            raise CommandError(f"Error! The outcome is unknown: {error}{hint}") from error
+        if is_lost_write(error):
+            raise CommandError(f"Error! The outcome is unknown: {error}") from error
         raise CommandError(f"{failure}: {error}") from error
 
 
@@ -151,6 +165,10 @@ class CommandSpec(NamedTuple):
 
     `http` adds shared flags: "client" those for connecting to an agent, "server" also -datacenter
     and -stale, and "" none.
+
+    In a script, `-profile=$UNSET` looks like no flag at all, and would change every profile. So the
+    flags of a command are strict (`Flag.strict`), unless it declares `is_consuls` or `is_read`.
+    Such a command can still make one flag strict, by listing `FLAG.strict()`.
     """
 
     usage: str  # "NAME [options] ARGUMENTS"
@@ -166,6 +184,12 @@ class CommandSpec(NamedTuple):
     flags_anywhere: bool = False
     #: Printed before the reason if the client cannot be created.
     no_client: str = f"Error connecting to {PROGRAM} agent"
+    #: Whether Consul has this command. Its flags keep Go's rules, because scripts rely on them.
+    is_consuls: bool = False
+    #: Whether this command of ours changes nothing in the registry.
+    is_read: bool = False
+    #: The command that shows whether this one's write took effect, if the answer is lost.
+    shown_by: str = "status"
 
     @property
     def name(self) -> str:
@@ -173,7 +197,9 @@ class CommandSpec(NamedTuple):
 
     @property
     def all_flags(self) -> tuple[Flag, ...]:
-        return (*self.flags, *_HTTP_FLAGS[self.http])
+        """The command's own flags and the shared ones, with the strictness that applies."""
+        flags = (*self.flags, *_HTTP_FLAGS[self.http])
+        return flags if self.is_consuls or self.is_read else tuple(flag.strict() for flag in flags)
 
     def help(self) -> str:
         # Imported here, because the import would take a seventh of the run time of

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from itertools import dropwhile, takewhile
 
 from registry.cli.command import (
+    DEFINED,
     PROGRAM,
     CommandError,
     CommandSpec,
@@ -17,7 +18,6 @@ from registry.cli.command import (
 )
 from registry.cli.lost_writes import check_hint
 from registry.cli.output import drop_output, fill_closed_streams, warn, write_utf8
-from registry.cli.selecting import flags_to_parse
 from registry.cli.table import COMMANDS, EVERYDAY, GROUPS, PACKAGES, load, longest_name
 from registry.errors import RegistryError, closest_name, did_you_mean
 from registry.values.text.goflags import FlagError, HelpWanted, MisplacedFlag, parse_flags
@@ -50,7 +50,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from registry.cli.denials import connection_hint, explain_error
 
         text = str(error) if isinstance(error, CommandError) else f"Error: {error}"
-        hint = check_hint(error) or connection_hint(error)
+        hint = check_hint(error, _shown_by(words)) or connection_hint(error)
         warn(text if hint in text else text + hint)
         explain_error(error)
         return 1
@@ -64,9 +64,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         drop_output()
         return 1
     except KeyboardInterrupt as error:
-        if hint := check_hint(error):
+        if hint := check_hint(error, _shown_by(words)):
             warn(f"Interrupted after the request was sent; the change may have been made{hint}")
         return 130
+
+
+def _shown_by(words: list[str]) -> str:
+    """Return the command that shows the effect of this command line, which may be a plugin's."""
+    command = DEFINED.get(longest_name(words, COMMANDS))
+    return command.shown_by if command else "status"
 
 
 def _dispatch(words: list[str]) -> int:
@@ -136,7 +142,7 @@ def run(command: CommandSpec, words: Sequence[str]) -> int:
         if command.raw:
             return command.run(Invocation(command, parse_flags((), ()), list(words))) or 0
         flags = parse_flags(
-            flags_to_parse(command),
+            command.all_flags,
             words,
             anywhere=command.flags_anywhere,
             strict=not command.takes_program,

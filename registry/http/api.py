@@ -270,6 +270,8 @@ class Route(NamedTuple):
 
     handler: Handler
     operations: tuple[Operation, ...] = ()
+    #: Whether this write is Consul's, and so ignores parameters that it does not declare.
+    is_consuls: bool = False
 
 
 class Routes:
@@ -287,7 +289,7 @@ class Routes:
         self._common = common
 
     def add[Function: Endpoint](
-        self, method: str, pattern: str, *parts: Part, **more: Any
+        self, method: str, pattern: str, *parts: Part, is_consuls: bool = False, **more: Any
     ) -> Callable[[Function], Function]:
         """Return a decorator that registers a function as the handler of `method` and `pattern`.
 
@@ -298,6 +300,8 @@ class Routes:
         objects. A string is a fixed part of the path. The function's docstring is the description,
         and its return type is the response unless `parts` have one. `more` sets other fields of the
         `Operation`.
+
+        A write rejects undeclared parameters, unless `is_consuls` says that Consul has it too.
         """
 
         def register(function: Function) -> Function:
@@ -313,7 +317,7 @@ class Routes:
                 handler = authorized(handler, requires, _only(Parameter, operations[0].path))
             elif pattern.startswith(AGENT_PATHS):
                 raise TypeError(f"{method} {pattern} must declare its permission with Requires")
-            methods[method] = Route(handler, operations + others)
+            methods[method] = Route(handler, operations + others, is_consuls)
             return function
 
         return register

@@ -53,6 +53,8 @@ _NO_CONFIG = "Error loading configuration:"
     "acl auth-method create [options] -name NAME -type TYPE",
     Flag("type", "The type: jwt, kubernetes, oidc, or a type that a plugin adds.", default=""),
     *_FLAGS,
+    is_consuls=True,
+    shown_by="acl auth-method list",
 )
 def create(call: Invocation) -> None:
     """Creates an auth method, which verifies the bearer tokens of registry login.
@@ -63,20 +65,26 @@ def create(call: Invocation) -> None:
     show(call, AUTH_METHOD.create(call, _changed(call, {"Type": call["type"]})), _lines)
 
 
-@command("acl auth-method list [options]", *OUTPUT_FLAGS)
+@command("acl auth-method list [options]", *OUTPUT_FLAGS, is_consuls=True)
 def list_methods(call: Invocation) -> None:
     """Lists the auth methods without their configuration."""
     show(call, AUTH_METHOD.read_all(call), _entry_lines)
 
 
-@command("acl auth-method read [options] -name NAME", NAME, *OUTPUT_FLAGS)
+@command("acl auth-method read [options] -name NAME", NAME, *OUTPUT_FLAGS, is_consuls=True)
 def read(call: Invocation) -> None:
     """Shows one auth method."""
     validate_required(call, "name")
     show(call, AUTH_METHOD.read(call, call["name"]), _lines)
 
 
-@command("acl auth-method update [options] -name NAME", NO_MERGE, *_FLAGS)
+@command(
+    "acl auth-method update [options] -name NAME",
+    NO_MERGE,
+    *_FLAGS,
+    is_consuls=True,
+    shown_by="acl auth-method list",
+)
 def update(call: Invocation) -> None:
     """Changes an auth method. -config replaces the whole configuration."""
     validate_required(call, "name")
@@ -84,7 +92,12 @@ def update(call: Invocation) -> None:
     show(call, AUTH_METHOD.update(call, call["name"], method), _lines)
 
 
-@command("acl auth-method delete [options] -name NAME", NAME)
+@command(
+    "acl auth-method delete [options] -name NAME",
+    NAME,
+    is_consuls=True,
+    shown_by="acl auth-method list",
+)
 def delete(call: Invocation) -> None:
     """Deletes an auth method, with its binding rules and all tokens that it has created."""
     validate_required(call, "name")

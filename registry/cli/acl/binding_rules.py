@@ -33,7 +33,13 @@ _FLAGS = (
 )
 
 
-@command("acl binding-rule create [options]", METHOD, *_FLAGS)
+@command(
+    "acl binding-rule create [options]",
+    METHOD,
+    *_FLAGS,
+    is_consuls=True,
+    shown_by="acl binding-rule list",
+)
 def create(call: Invocation) -> None:
     """Creates a binding rule, which gives an identity, role or policy to the tokens from login.
 
@@ -43,19 +49,26 @@ def create(call: Invocation) -> None:
     show(call, BINDING_RULE.create(call, _changed(call, {"AuthMethod": call["method"]})), _lines)
 
 
-@command("acl binding-rule list [options]", METHOD, *OUTPUT_FLAGS)
+@command("acl binding-rule list [options]", METHOD, *OUTPUT_FLAGS, is_consuls=True)
 def list_rules(call: Invocation) -> None:
     """Lists all binding rules, or those of one auth method."""
     show(call, BINDING_RULE.read_all(call, authmethod=call["method"] or None), _entry_lines)
 
 
-@command("acl binding-rule read [options] -id ID", ID, *OUTPUT_FLAGS)
+@command("acl binding-rule read [options] -id ID", ID, *OUTPUT_FLAGS, is_consuls=True)
 def read(call: Invocation) -> None:
     """Shows one binding rule."""
     show(call, BINDING_RULE.read(call, BINDING_RULE.chosen_id(call)), _lines)
 
 
-@command("acl binding-rule update [options] -id ID", ID, NO_MERGE, *_FLAGS)
+@command(
+    "acl binding-rule update [options] -id ID",
+    ID,
+    NO_MERGE,
+    *_FLAGS,
+    is_consuls=True,
+    shown_by="acl binding-rule list",
+)
 def update(call: Invocation) -> None:
     """Changes a binding rule. Tokens from earlier logins keep their permissions."""
     rule_id = BINDING_RULE.chosen_id(call)
@@ -63,7 +76,12 @@ def update(call: Invocation) -> None:
     show(call, BINDING_RULE.update(call, rule_id, rule), _lines)
 
 
-@command("acl binding-rule delete [options] -id ID", ID)
+@command(
+    "acl binding-rule delete [options] -id ID",
+    ID,
+    is_consuls=True,
+    shown_by="acl binding-rule list",
+)
 def delete(call: Invocation) -> None:
     """Deletes a binding rule. Tokens from earlier logins keep their permissions."""
     BINDING_RULE.delete(call, BINDING_RULE.chosen_id(call))

@@ -74,6 +74,7 @@ class _Declared(msgspec.Struct, frozen=True, rename="pascal", forbid_unknown_fie
     switch("watch", "Keep running, and repeat when tokens or secrets change, as after a restore."),
     switch("dry-run", "Only show what would change."),
     FORMAT,
+    shown_by="acl token list",
 )
 def ensure(call: Invocation) -> None:
     """Keeps one token for each name in FILE. It can run any number of times.

@@ -20,6 +20,7 @@ ACCESSOR = Flag("accessor", "The accessor of the token, or a unique prefix of it
     Flag("rules", "Rules to try, alone or added to -accessor: text, @FILE, or - for stdin."),
     FORMAT,
     flags_anywhere=True,
+    is_read=True,
 )
 def explain(call: Invocation) -> int:
     """Shows whether a token has a permission, and which rule decides. Nothing is changed.
@@ -68,7 +69,7 @@ def _rule_row(rule: RuleObject) -> list[str]:
     return [resource, quote(rule["Name"]), rule["Access"], rule["Policy"]]
 
 
-@command("acl suggest [options]", ACCESSOR, FORMAT)
+@command("acl suggest [options]", ACCESSOR, FORMAT, is_read=True)
 def suggest(call: Invocation) -> int:
     """Prints the smallest policy for what a token has done. Agents record this while they
     have acl.mode = "observe" or acl.record_usage = true. The exit status is 2 if the

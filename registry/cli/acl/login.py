@@ -29,6 +29,8 @@ from registry.values.text.goflags import Flag, pairs_flag
     ),
     Flag("token-sink-file", "File to write the token into.", default=""),
     Flag("type", "oidc signs in with a browser; other types need a bearer token.", default=""),
+    is_consuls=True,
+    shown_by="acl token list",
 )
 def login(call: Invocation) -> None:
     """Gets an ACL token from an auth method, and writes it to a file.
@@ -83,7 +85,7 @@ def _bearer_token(path: str) -> str:
     return token
 
 
-@command("logout [options]")
+@command("logout [options]", is_consuls=True, shown_by="acl token list")
 def logout(call: Invocation) -> None:
     """Destroys the token in use, which must come from login."""
     with fails_as("Error destroying token"):

@@ -38,6 +38,8 @@ _NO_RULES = "Error loading rules:"
     Flag("from-token", "Use the rules of the legacy token with this accessor ID.", default=""),
     TOKEN_SECRET,
     *POLICY_FLAGS,
+    is_consuls=True,
+    shown_by="acl policy list",
 )
 def create(call: Invocation) -> None:
     """Creates a policy: named rules that tokens and roles can use.
@@ -54,19 +56,26 @@ def create(call: Invocation) -> None:
     show_policy(call, POLICY.create(call, policy))
 
 
-@command("acl policy list [options]", *OUTPUT_FLAGS)
+@command("acl policy list [options]", *OUTPUT_FLAGS, is_consuls=True)
 def list_policies(call: Invocation) -> None:
     """Lists the policies without their rules."""
     show(call, POLICY.read_all(call), _entry_lines)
 
 
-@command("acl policy read [options]", ID, NAME, *OUTPUT_FLAGS)
+@command("acl policy read [options]", ID, NAME, *OUTPUT_FLAGS, is_consuls=True)
 def read(call: Invocation) -> None:
     """Shows one policy, selected by -id or -name."""
     show_policy(call, POLICY.read(call, POLICY.chosen_id(call)))
 
 
-@command("acl policy update [options]", ID, NO_MERGE, *POLICY_FLAGS)
+@command(
+    "acl policy update [options]",
+    ID,
+    NO_MERGE,
+    *POLICY_FLAGS,
+    is_consuls=True,
+    shown_by="acl policy list",
+)
 def update(call: Invocation) -> None:
     """Changes a policy, selected by -id or -name. With both flags, -name is the new name."""
     policy_id = POLICY.chosen_id(call)
@@ -75,7 +84,7 @@ def update(call: Invocation) -> None:
     )
 
 
-@command("acl policy delete [options]", ID, NAME)
+@command("acl policy delete [options]", ID, NAME, is_consuls=True, shown_by="acl policy list")
 def delete(call: Invocation) -> None:
     """Deletes a policy, selected by -id or -name. Tokens and roles lose its permissions at once."""
     POLICY.delete(call, POLICY.chosen_id(call))
@@ -85,6 +94,7 @@ def delete(call: Invocation) -> None:
     "acl translate-rules [options] TRANSLATE",
     switch("token-accessor", "The legacy token is given by its accessor ID."),
     TOKEN_SECRET,
+    is_consuls=True,
 )
 def translate(call: Invocation) -> None:
     """Prints the rules of a legacy token in the syntax of policies. TRANSLATE is the text,

@@ -28,7 +28,13 @@ from registry.cli.command import CommandError, Invocation, command
 _FLAGS = (NAME, DESCRIPTION, *LINK_FLAGS, *OUTPUT_FLAGS)
 
 
-@command("acl role create [options] -name NAME", *_FLAGS, *TEMPLATE_FLAGS)
+@command(
+    "acl role create [options] -name NAME",
+    *_FLAGS,
+    *TEMPLATE_FLAGS,
+    is_consuls=True,
+    shown_by="acl role list",
+)
 def create(call: Invocation) -> None:
     """Creates a role: a named set of policies and identities that tokens can use."""
     validate_required(call, "name", wording="require")
@@ -41,13 +47,13 @@ def create(call: Invocation) -> None:
     _show(call, ROLE.create(call, _given(call) | links))
 
 
-@command("acl role list [options]", *OUTPUT_FLAGS)
+@command("acl role list [options]", *OUTPUT_FLAGS, is_consuls=True)
 def list_roles(call: Invocation) -> None:
     """Lists the roles."""
     show(call, ROLE.read_all(call), _entry_lines)
 
 
-@command("acl role read [options]", ID, NAME, *OUTPUT_FLAGS)
+@command("acl role read [options]", ID, NAME, *OUTPUT_FLAGS, is_consuls=True)
 def read(call: Invocation) -> None:
     """Shows one role, selected by -id or -name."""
     if call["name"] and not call["id"]:
@@ -57,7 +63,15 @@ def read(call: Invocation) -> None:
     _show(call, role)
 
 
-@command("acl role update [options]", ID, NO_MERGE, *_FLAGS, *TEMPLATE_CHANGE_FLAGS)
+@command(
+    "acl role update [options]",
+    ID,
+    NO_MERGE,
+    *_FLAGS,
+    *TEMPLATE_CHANGE_FLAGS,
+    is_consuls=True,
+    shown_by="acl role list",
+)
 def update(call: Invocation) -> None:
     """Changes a role, selected by -id or -name. With both flags, -name is the new name.
     The given policies and identities are added to the current ones.
@@ -70,7 +84,7 @@ def update(call: Invocation) -> None:
     _show(call, ROLE.update(call, role_id, role))
 
 
-@command("acl role delete [options]", ID, NAME)
+@command("acl role delete [options]", ID, NAME, is_consuls=True, shown_by="acl role list")
 def delete(call: Invocation) -> None:
     """Deletes a role, selected by -id or -name. Tokens lose its permissions at once."""
     ROLE.delete(call, ROLE.chosen_id(call))

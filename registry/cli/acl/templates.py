@@ -14,7 +14,7 @@ _NAME = Flag("name", "Name of the template, such as builtin/dns.", default="")
 _PATH = "/v1/acl/templated-policy"
 
 
-@command("acl templated-policy list [options]", FORMAT)
+@command("acl templated-policy list [options]", FORMAT, is_consuls=True)
 def list_templates(call: Invocation) -> None:
     """Lists the templated policies, which tokens and roles can use instead of custom rules."""
     call.validate_argument_count(0)
@@ -28,6 +28,7 @@ def list_templates(call: Invocation) -> None:
     _NAME,
     FORMAT,
     switch("meta", "Also show the schema of the variables, and the rules."),
+    is_consuls=True,
 )
 def read(call: Invocation) -> None:
     """Shows one templated policy and its variables."""
@@ -44,6 +45,7 @@ def read(call: Invocation) -> None:
     VAR,
     Flag("file", "File with one templated policy, in HCL or JSON.", default="", metavar="path"),
     FORMAT,
+    is_consuls=True,
 )
 def preview(call: Invocation) -> None:
     """Shows the policy that a templated policy produces. Nothing is stored.

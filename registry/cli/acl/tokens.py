@@ -50,7 +50,7 @@ AGENT_TOKENS = {
 }
 
 
-@command("acl bootstrap [options] [FILE]", FORMAT)
+@command("acl bootstrap [options] [FILE]", FORMAT, is_consuls=True, shown_by="acl token list")
 def bootstrap(call: Invocation) -> None:
     """Creates the first token, which has all permissions. This works only once for a cluster.
     FILE, or - for standard input, has the secret, a UUID. Default: a random one.
@@ -81,6 +81,8 @@ def bootstrap(call: Invocation) -> None:
     *ROLE_FLAGS,
     *TEMPLATE_FLAGS,
     *OUTPUT_FLAGS,
+    is_consuls=True,
+    shown_by="acl token list",
 )
 def create(call: Invocation) -> None:
     """Creates a token with the permissions of policies, roles and identities.
@@ -105,7 +107,14 @@ def create(call: Invocation) -> None:
     _show(call, TOKEN.create(call, fields | links))
 
 
-@command("acl token clone [options]", *_ID_FLAGS, DESCRIPTION, FORMAT)
+@command(
+    "acl token clone [options]",
+    *_ID_FLAGS,
+    DESCRIPTION,
+    FORMAT,
+    is_consuls=True,
+    shown_by="acl token list",
+)
 def clone(call: Invocation) -> None:
     """Creates a token with the same permissions as another one."""
     path = TOKEN.path(_changed_id(call), "clone")
@@ -114,7 +123,7 @@ def clone(call: Invocation) -> None:
     _show(call, token)
 
 
-@command("acl token list [options]", *OUTPUT_FLAGS)
+@command("acl token list [options]", *OUTPUT_FLAGS, is_consuls=True)
 def list_tokens(call: Invocation) -> None:
     """Lists the tokens, the newest first. Only acl write shows their secrets."""
     tokens = sorted(TOKEN.read_all(call), key=lambda one: (-one["CreateIndex"], one["AccessorID"]))
@@ -128,6 +137,7 @@ def list_tokens(call: Invocation) -> None:
     switch("expanded", "Also show all policies and roles of the token, with their rules."),
     switch("self", "Show the token in use; needs no permissions."),
     *OUTPUT_FLAGS,
+    is_consuls=True,
 )
 def read(call: Invocation) -> None:
     """Shows one token."""
@@ -157,6 +167,8 @@ def read(call: Invocation) -> None:
     *LINK_FLAGS,
     *ROLE_FLAGS,
     *OUTPUT_FLAGS,
+    is_consuls=True,
+    shown_by="acl token list",
 )
 def update(call: Invocation) -> None:
     """Changes a token. The given policies, roles and identities replace the current ones of
@@ -178,13 +190,18 @@ def update(call: Invocation) -> None:
     _show(call, TOKEN.update(call, accessor, token))
 
 
-@command("acl token delete [options] -accessor-id TOKEN", *_ID_FLAGS)
+@command(
+    "acl token delete [options] -accessor-id TOKEN",
+    *_ID_FLAGS,
+    is_consuls=True,
+    shown_by="acl token list",
+)
 def delete(call: Invocation) -> None:
     """Deletes a token."""
     TOKEN.delete(call, TOKEN.chosen_id(call))
 
 
-@command("acl set-agent-token [options] TYPE TOKEN")
+@command("acl set-agent-token [options] TYPE TOKEN", is_consuls=True)
 def set_agent_token(call: Invocation) -> None:
     """Gives a token to a running agent. TYPE is default, agent, recovery (formerly master),
     replication, dns, plugins or config_file_service_registration.

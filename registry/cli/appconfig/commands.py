@@ -29,7 +29,13 @@ _FAILED = "Error reading the configuration"
 _ONCE_WAIT_S = 60
 
 
-@command("appconfig render [options] APP", *options.SHARED, *options.RENDER, flags_anywhere=True)
+@command(
+    "appconfig render [options] APP",
+    *options.SHARED,
+    *options.RENDER,
+    flags_anywhere=True,
+    is_read=True,
+)
 def render(call: Invocation) -> None:
     """Prints the merged configuration of an application, or writes it and whole files of its
     release. With -follow, it keeps the files current, and reports as -instance.
@@ -86,6 +92,7 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
     *options.EXEC,
     takes_program=True,
     flags_anywhere=True,
+    is_read=True,
 )
 def run(call: Invocation) -> int:
     """Runs a program with the configuration of an application, in files or in variables:

@@ -12,7 +12,7 @@ from registry.runtime.journal import with_priority
 from registry.values.text.goflags import FlagError, HelpWanted
 
 
-@command("agent [options]", http="", raw=True)
+@command("agent [options]", http="", raw=True, is_consuls=True)
 def agent(call: Invocation) -> int:
     """Runs an agent in the foreground."""
     try:

@@ -20,7 +20,7 @@ def _node_meta(call: Invocation) -> list[str]:
     return [f"{name}:{value}" for name, value in call["node-meta"]]
 
 
-@command("catalog datacenters [options]", FORMAT)
+@command("catalog datacenters [options]", FORMAT, is_consuls=True)
 def datacenters(call: Invocation) -> None:
     """Lists the known datacenters, nearest first."""
     call.validate_argument_count(0)
@@ -41,6 +41,7 @@ def datacenters(call: Invocation) -> None:
     NODE_META,
     PEER,
     Flag("service", "Only nodes that run this service.", default=""),
+    is_consuls=True,
 )
 def nodes(call: Invocation) -> None:
     """Lists the nodes in the catalog, or only those that match."""
@@ -90,6 +91,7 @@ def _pairs_text(pairs: dict[str, str] | None) -> str:
     NODE_META,
     PEER,
     switch("tags", "Show each service's tags."),
+    is_consuls=True,
 )
 def services(call: Invocation) -> None:
     """Lists the services in the catalog, or only those that match."""

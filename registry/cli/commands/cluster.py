@@ -16,7 +16,7 @@ from registry.cli.command import (
     fails_as,
     validate_pattern,
 )
-from registry.cli.lost_writes import lost_write
+from registry.cli.lost_writes import is_lost_write
 from registry.cli.output import STATUS_NAMES, print_json, table, warn
 from registry.cli.processes import ended_by_signals
 from registry.cli.responses import decode
@@ -37,6 +37,7 @@ ALL_SEGMENTS = "_all"
     switch("wan", "List the servers of all datacenters (the WAN pool)."),
     PARTITION_FLAG,
     http="client",
+    is_consuls=True,
 )
 def members(call: Invocation) -> int:
     """Lists the members of the cluster that an agent knows.
@@ -103,7 +104,7 @@ def _columns(member: dict[str, Any], *, detailed: bool) -> dict[str, str]:
     }
 
 
-@command("info [options]", FORMAT, http="client")
+@command("info [options]", FORMAT, http="client", is_consuls=True)
 def info(call: Invocation) -> None:
     """Shows an agent's statistics, grouped by subsystem."""
     stats = call.agent_facts("Error querying agent")["Stats"]
@@ -121,6 +122,8 @@ def info(call: Invocation) -> None:
     switch("wan", "Join the servers of all datacenters (the WAN pool)."),
     PARTITION_FLAG,
     http="client",
+    is_consuls=True,
+    shown_by="members",
 )
 def join(call: Invocation) -> None:
     """Tells the agent to join a cluster through these addresses."""
@@ -134,7 +137,7 @@ def join(call: Invocation) -> None:
             call.client.put(path, {"wan": "1" if call["wan"] else None})
         except RegistryError as error:
             warn(f"Error joining address '{address}': {error}")
-            lost = error if lost_write(error) else lost
+            lost = error if is_lost_write(error) else lost
         else:
             joined += 1
     if lost and not joined:
@@ -148,6 +151,8 @@ def join(call: Invocation) -> None:
     "leave [options]",
     switch("restart", "Announce a restart, as SIGUSR2 does. You start the agent again."),
     http="client",
+    is_consuls=True,
+    shown_by="members",
 )
 def leave(call: Invocation) -> None:
     """Makes the agent leave the cluster and stop. Its services and sessions end at once, and a
@@ -166,6 +171,8 @@ def leave(call: Invocation) -> None:
     switch("wan", "The member is a server of any datacenter, named node.datacenter. Ask a server."),
     PARTITION_FLAG,
     http="client",
+    is_consuls=True,
+    shown_by="members",
 )
 def force_leave(call: Invocation) -> None:
     """Marks a failed member as left."""
@@ -176,7 +183,7 @@ def force_leave(call: Invocation) -> None:
         call.client.put(path, {"prune": call["prune"], "wan": call["wan"]})
 
 
-@command("reload [options]", http="client")
+@command("reload [options]", http="client", is_consuls=True)
 def reload(call: Invocation) -> None:
     """Makes the agent read its configuration again, and lists what changed."""
     with fails_as("Error reloading"):
@@ -199,6 +206,7 @@ def reload(call: Invocation) -> None:
     switch("log-json", "Print the lines as JSON."),
     Flag("log-level", "Lowest level to show; default INFO.", default="INFO"),
     http="client",
+    is_consuls=True,
 )
 def monitor(call: Invocation) -> int:
     """Follows the log of the agent until interrupted."""

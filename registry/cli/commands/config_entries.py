@@ -45,6 +45,7 @@ def _required_flags(call: Invocation, *flags: str) -> list[str]:
     KIND_FLAG,
     NAME_FLAG,
     no_client=NO_CLIENT,
+    is_consuls=True,
 )
 def read(call: Invocation) -> None:
     """Shows a configuration entry as JSON."""
@@ -67,6 +68,7 @@ def read(call: Invocation) -> None:
     Flag("filter", "Only entries that match this filter expression.", default=""),
     FORMAT,
     no_client=NO_CLIENT,
+    is_consuls=True,
 )
 def list_(call: Invocation) -> None:
     """Lists the names of all configuration entries of a kind."""
@@ -94,6 +96,8 @@ def list_(call: Invocation) -> None:
     switch("cas", "Check-and-set: delete only if -modify-index matches."),
     MODIFY_INDEX_FLAG,
     no_client=NO_CLIENT,
+    is_consuls=True,
+    shown_by="config read",
 )
 def delete(call: Invocation) -> None:
     """Deletes a configuration entry."""
@@ -128,6 +132,8 @@ def _entry_to_delete(call: Invocation) -> list[str]:
     switch("cas", "Check-and-set: write only if -modify-index matches."),
     MODIFY_INDEX_FLAG,
     no_client=NO_CLIENT,
+    is_consuls=True,
+    shown_by="config read",
 )
 def write(call: Invocation) -> None:
     """Creates or replaces a configuration entry from a file in JSON or HCL, or from - for

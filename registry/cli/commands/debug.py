@@ -60,6 +60,7 @@ DURATION_SECONDS_MIN, INTERVAL_SECONDS_MIN = 10, 5
         "since", "Collect the current state without waiting. The agent keeps no history."
     ),
     http="client",
+    is_consuls=True,
 )
 def debug(call: Invocation) -> None:
     """Collects facts, metrics and the log of an agent for a while, and packs them into an

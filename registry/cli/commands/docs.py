@@ -8,7 +8,7 @@ from registry.cli.manual import DIRECTORY, text_of
 from registry.cli.output import print_json, table
 
 
-@command("docs [options] [NAME]", FORMAT, http="")
+@command("docs [options] [NAME]", FORMAT, http="", is_read=True)
 def show(call: Invocation) -> None:
     """Lists the documents of this program, or shows one of them.
 

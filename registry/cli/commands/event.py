@@ -23,6 +23,8 @@ FILTER_FLAGS = (
     Flag("name", "Name of the event; required.", default=""),
     *FILTER_FLAGS,
     http="client",
+    is_consuls=True,
+    shown_by="watch -type=event",
 )
 def event(call: Invocation) -> None:
     """Sends a user event to all nodes, or to those that match.

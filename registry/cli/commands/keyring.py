@@ -35,6 +35,8 @@ _LISTS = {
     Flag("remove", "Remove a key that is not in use.", default="", metavar="key"),
     Flag("use", "Encrypt with this installed key.", default="", metavar="key"),
     http="client",
+    is_consuls=True,
+    shown_by="keyring -list",
 )
 def keyring(call: Invocation) -> None:
     """Manages the keys that gossip is encrypted with, on all nodes at once. To change the key:

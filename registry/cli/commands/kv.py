@@ -32,6 +32,7 @@ REASON = Flag(
     "Reason for the change, shown in the history and the timeline.",
     default="",
     metavar="text",
+    lenient=True,
 )
 
 _CAS_FLAGS = (
@@ -87,6 +88,7 @@ def _exists(call: Invocation, key: str) -> bool:
     switch("keys", "List key names only."),
     switch("recurse", "Read everything below the prefix."),
     Flag("separator", 'Where -keys without -recurse cuts names; default "/".', default="/"),
+    is_consuls=True,
 )
 def get(call: Invocation) -> None:
     """Reads a key, or with -recurse or -keys everything below a prefix. In JSON, values are in
@@ -140,6 +142,8 @@ def _print_detailed(entry: dict[str, Any], value: bytes) -> None:
     switch("release", "Release the lock that -session holds."),
     Flag("session", "Session that locks or unlocks.", default=""),
     *_CAS_FLAGS,
+    is_consuls=True,
+    shown_by="kv get",
 )
 def put(call: Invocation) -> None:
     """Writes a key. DATA is the value itself, @FILE, or - for standard input.
@@ -208,6 +212,8 @@ def decode_base64(data: bytes) -> tuple[bytes, str]:
     EXACT,
     REASON,
     *_CAS_FLAGS,
+    is_consuls=True,
+    shown_by="kv get",
 )
 def delete(call: Invocation) -> None:
     """Deletes a key, or with -recurse everything that starts with a prefix."""
@@ -247,6 +253,7 @@ def delete(call: Invocation) -> None:
         default="",
         metavar="file",
     ),
+    is_consuls=True,
 )
 def export(call: Invocation) -> None:
     """Prints everything below a prefix as a JSON array that `kv import` reads. Fails if the

@@ -53,7 +53,12 @@ class _Write(NamedTuple):
     body: bytes
 
 
-@command("kv import [options] DATA", Flag("prefix", "Write the keys below this path.", default=""))
+@command(
+    "kv import [options] DATA",
+    Flag("prefix", "Write the keys below this path.", default=""),
+    is_consuls=True,
+    shown_by="kv get -recurse",
+)
 def import_(call: Invocation) -> None:
     """Imports the output of `kv export`. DATA is the JSON itself, @FILE, or - for standard input.
 

@@ -71,6 +71,7 @@ def _point(text: str) -> str | None:
     Flag("limit", "Show at most this many of the newest versions; default 50.", unsigned, 50),
     FORMAT,
     flags_anywhere=True,
+    is_read=True,
 )
 def history(call: Invocation) -> None:
     """Lists the versions of a key or a prefix, newest first, with their authors and reasons.
@@ -148,6 +149,7 @@ def _short(version: KeyVersionObject) -> str:
     switch("partial", "Leave the keys that cannot be restored as they are."),
     FORMAT,
     flags_anywhere=True,
+    shown_by="kv history",
 )
 def rollback(call: Invocation) -> None:
     """Restores the values that a key or a prefix had at a point, and deletes the keys that did not
@@ -196,7 +198,14 @@ def _count(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-@command("kv purge [options] KEY_OR_PREFIX", _RECURSE, EXACT, REASON, flags_anywhere=True)
+@command(
+    "kv purge [options] KEY_OR_PREFIX",
+    _RECURSE,
+    EXACT,
+    REASON,
+    flags_anywhere=True,
+    shown_by="kv history",
+)
 def purge(call: Invocation) -> None:
     """Erases the earlier values of a key or a prefix for good, for example a leaked password. The
     current values stay, and so do the times, authors and reasons of the versions.

@@ -20,13 +20,13 @@ def new_gossip_key() -> str:
     return base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)).decode()
 
 
-@command("keygen [options]", http="")
+@command("keygen [options]", http="", is_consuls=True)
 def keygen(call: Invocation) -> None:
     """Prints a new key for gossip encryption."""
     print(new_gossip_key())
 
 
-@command("version [options]", FORMAT, http="")
+@command("version [options]", FORMAT, http="", is_consuls=True)
 def version(call: Invocation) -> None:
     """Shows the version of this program, and the level of its API."""
     if call.wants_json:

@@ -76,6 +76,8 @@ FAILURES = {
     duration_flag("try", "Old name of -timeout."),
     switch("verbose", "Print each step."),
     takes_program=True,
+    is_consuls=True,
+    shown_by="kv get -recurse",
 )
 def lock(call: Invocation) -> int:
     """Takes a lock, or with -n one of several slots, runs a program and releases the

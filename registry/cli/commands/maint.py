@@ -21,6 +21,8 @@ from registry.values.text.goflags import Flag, switch
     Flag("reason", "Reason shown in the health check, with -enable.", default=""),
     Flag("service", "ID of a service; without it the whole node.", default=""),
     http="client",
+    is_consuls=True,
+    shown_by="maint",
 )
 def maint(call: Invocation) -> None:
     """Switches the maintenance mode of a node, or of one of its services, on or off.

@@ -41,6 +41,7 @@ class _Progress(TypedDict):
     switch("detailed", "Show each server's replication progress; needs a leader."),
     FORMAT,
     no_client=NO_CLIENT,
+    is_consuls=True,
 )
 def list_peers(call: Invocation) -> None:
     """Lists the servers in the Raft configuration, with the leader and the voters. If a log engine
@@ -128,6 +129,8 @@ def _describe_conditions(log: LogStatusObject, servers: Iterable[Any]) -> None:
     Flag("address", "Address of the server, ip:port.", default=""),
     Flag("id", "Raft ID of the server.", default=""),
     no_client=NO_CLIENT,
+    is_consuls=True,
+    shown_by="operator raft list-peers",
 )
 def remove_peer(call: Invocation) -> None:
     """Removes a dead server from the Raft configuration. To remove a running server, use
@@ -151,6 +154,8 @@ def remove_peer(call: Invocation) -> None:
     "operator raft transfer-leader [options]",
     Flag("id", "Raft ID of the new leader; by default, the cluster chooses.", default=""),
     no_client=NO_CLIENT,
+    is_consuls=True,
+    shown_by="operator raft list-peers",
 )
 def transfer_leader(call: Invocation) -> None:
     """Makes another server the leader, for example before the current one is stopped."""
@@ -163,6 +168,7 @@ def transfer_leader(call: Invocation) -> None:
     "operator migrate [options]",
     Flag("to", "raft, or a log engine such as postgres or etcd.", default="", metavar="name"),
     no_client=NO_CLIENT,
+    shown_by="operator raft list-peers",
 )
 def migrate(call: Invocation) -> int:
     """Moves the replicated log of the running cluster to another engine. All servers must run, with
@@ -225,7 +231,13 @@ def take_over(call: Invocation) -> int:
     return 0
 
 
-@command("operator ok-to-stop [options] NODE", FORMAT, no_client=NO_CLIENT, flags_anywhere=True)
+@command(
+    "operator ok-to-stop [options] NODE",
+    FORMAT,
+    no_client=NO_CLIENT,
+    flags_anywhere=True,
+    is_read=True,
+)
 def ok_to_stop(call: Invocation) -> int:
     """Tells whether the cluster keeps accepting writes if the agent NODE stops now, and why. The
     leader asks all servers for this. It also warns of certificates that expire soon.
@@ -324,6 +336,7 @@ _SETTINGS = {flag.name: flag.name.title().replace("-", "") for flag in _SETTING_
     "operator autopilot state [options]",
     FORMAT,
     no_client=NO_CLIENT,
+    is_consuls=True,
 )
 def autopilot_state(call: Invocation) -> None:
     """Shows the health and the role of each server, and how many failures can be tolerated."""
@@ -358,7 +371,7 @@ def _autopilot_state(call: Invocation) -> Any:
         return call.client.get("/v1/operator/autopilot/state").json()
 
 
-@command("operator autopilot get-config [options]", FORMAT, no_client=NO_CLIENT)
+@command("operator autopilot get-config [options]", FORMAT, no_client=NO_CLIENT, is_consuls=True)
 def get_config(call: Invocation) -> None:
     """Shows the settings for new and dead servers."""
     settings = _autopilot(call).json()
@@ -377,7 +390,13 @@ def _autopilot(call: Invocation) -> Response:
         return call.client.get(AUTOPILOT_PATH)
 
 
-@command("operator autopilot set-config [options]", *_SETTING_FLAGS, no_client=NO_CLIENT)
+@command(
+    "operator autopilot set-config [options]",
+    *_SETTING_FLAGS,
+    no_client=NO_CLIENT,
+    is_consuls=True,
+    shown_by="operator autopilot get-config",
+)
 def set_config(call: Invocation) -> int:
     """Changes the given settings and keeps the others."""
     response = _autopilot(call)

@@ -43,6 +43,7 @@ _DISABLED = "disabled: it is in plugins.disable, or missing from plugins.enable"
     FORMAT,
     http="client",
     flags_anywhere=True,
+    is_read=True,
 )
 def plugins_list(call: Invocation) -> None:
     """Lists the agent's installed plugins, with their hooks and errors. A built-in plugin is
@@ -95,7 +96,7 @@ def listing(plugins: Sequence[PluginObject], width: int) -> str:
     return table(lines)
 
 
-@command("plugins info [options] NAME", FORMAT, http="client", flags_anywhere=True)
+@command("plugins info [options] NAME", FORMAT, http="client", flags_anywhere=True, is_read=True)
 def info(call: Invocation) -> None:
     """Shows one plugin of the agent: its source, its hooks and its errors."""
     name = call.only_argument("NAME")
@@ -147,7 +148,7 @@ def _settings(plugin: PluginObject) -> list[list[str]]:
     return [["Setting", f"{name} = {json.dumps(value)}"] for name, value in settings.items()]
 
 
-@command("plugins check [options] [PATH...]", FORMAT, http="", flags_anywhere=True)
+@command("plugins check [options] [PATH...]", FORMAT, http="", flags_anywhere=True, is_read=True)
 def check(call: Invocation) -> int:
     """Loads the installed plugins and the given directories or .py files, as an agent would.
     Shows them with all their contributions; with paths, only theirs and any with errors.

@@ -45,6 +45,7 @@ NO_SESSION = "Failed to create session"
         "wait-repl", "Pause for the job to reach all servers; default 200ms.", default_s=0.2
     ),
     takes_program=True,
+    is_consuls=True,
 )
 def exec_(call: Invocation) -> int:
     """Runs a command on all nodes, or on those that match, and prints their output. With - the

@@ -20,6 +20,7 @@ _NOT_FOUND = 'Could not find a coordinate for node "{}"'
     switch("wan", "Between servers of different datacenters."),
     PARTITION_FLAG,
     http="client",
+    is_consuls=True,
 )
 def rtt(call: Invocation) -> None:
     """Estimates the round-trip time between two nodes, or between a node and the agent's own.

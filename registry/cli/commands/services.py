@@ -24,6 +24,8 @@ ID_FLAG = Flag("id", "ID of the service; default: its name.", default="")
     pairs_flag("meta", "Metadata; repeatable."),
     Flag("tag", "Tag; repeatable.", repeat=True),
     pairs_flag("tagged-address", "Further address; repeatable.", metavar="key=address[:port]"),
+    is_consuls=True,
+    shown_by="catalog services",
 )
 def register(call: Invocation) -> None:
     """Registers services with the agent, from definition files or from flags.
@@ -44,7 +46,9 @@ def register(call: Invocation) -> None:
         print(f"Registered service: {name}")
 
 
-@command("services deregister [options] [FILE...]", ID_FLAG)
+@command(
+    "services deregister [options] [FILE...]", ID_FLAG, is_consuls=True, shown_by="catalog services"
+)
 def deregister(call: Invocation) -> None:
     """Deregisters services from the agent: those of definition files, or one by -id."""
     if not call.arguments and not call["id"]:

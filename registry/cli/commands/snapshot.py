@@ -52,6 +52,7 @@ _NAME_PARTS = ("version", "dc", "node", "status")
         default="",
     ),
     Flag("consul-version", "Save in the format of this Consul, such as 1.8.4.", default=""),
+    is_consuls=True,
 )
 def save(call: Invocation) -> None:
     """Saves the whole replicated state to a file: keys, catalog, sessions, queries and more.
@@ -122,6 +123,8 @@ def _download(call: Invocation, file: BinaryIO) -> None:
     "snapshot restore [options] FILE",
     switch("allow-low-disk", "Restore even if a server seems to lack the disk space."),
     switch("allow-missing-keys", "Restore even if a server lacks a key that the secrets need."),
+    is_consuls=True,
+    shown_by="timeline",
 )
 def restore(call: Invocation) -> None:
     """Replaces the replicated state with that of a snapshot file. All changes since the file

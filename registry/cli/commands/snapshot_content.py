@@ -42,6 +42,7 @@ _NOT_RESTORABLE = "Warning! The file is intact, but this program cannot restore 
     switch("kvdetails", "Also show the space that keys take, by prefix."),
     Flag("kvfilter", "Only keys with this prefix, with -kvdetails.", default=""),
     http="",
+    is_consuls=True,
 )
 def inspect(call: Invocation) -> None:
     """Verifies a snapshot file, and shows its metadata and the space that each type takes.
@@ -105,7 +106,7 @@ def _report_text(report: ConsulReport) -> str:
     return "\n".join(lines)
 
 
-@command("snapshot decode [options] FILE", http="")
+@command("snapshot decode [options] FILE", http="", is_consuls=True)
 def decode(call: Invocation) -> None:
     """Prints the content of a snapshot file, one JSON object with Type and Data per line. This
     includes the secrets of tokens, but not those of releases, which are encrypted.

@@ -20,6 +20,7 @@ UsageRow = tuple[Any, ...]
     switch("connect", "Show only instances in a service mesh."),
     FORMAT,
     no_client="Error initializing client",
+    is_consuls=True,
 )
 def instances(call: Invocation) -> None:
     """Counts nodes, services and service instances."""

@@ -21,6 +21,7 @@ from registry.values.text.goflags import Flag, switch
     switch("strict", "Also fail for warnings, keys without effect, and what this host lacks."),
     FORMAT,
     http="",
+    is_consuls=True,
 )
 def validate(call: Invocation) -> int:
     """Reports what an agent would do with configuration files and directories.

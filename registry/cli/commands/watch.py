@@ -84,6 +84,7 @@ _FIELDS = (
     ),
     switch("shell", "Run the program through a shell; default true.", default=True),
     takes_program=True,
+    is_consuls=True,
 )
 def watch(call: Invocation) -> None:
     """Prints a view of the registry once, or runs a program now and on each change, with
@@ -107,7 +108,7 @@ def watch(call: Invocation) -> None:
         _watch_view(call)
 
 
-@command("watches [options]", FORMAT, http="client")
+@command("watches [options]", FORMAT, http="client", is_read=True)
 def watches(call: Invocation) -> None:
     """Lists the watches in the agent's configuration, each with the last run of its handler
     and the result. The agent's log has the details of a failure.

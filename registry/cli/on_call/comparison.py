@@ -16,7 +16,7 @@ PATH = "/v1/operator/compare"
 _PROCEDURE = '"Servers that differ" in `registry docs operations`'
 
 
-@command("operator compare [options]", FORMAT)
+@command("operator compare [options]", FORMAT, is_read=True)
 def compare(call: Invocation) -> int:
     """Makes all servers compare digests of their state at one index, and names each server and
     table that differs. Writes continue meanwhile. The leader also does this each hour, and

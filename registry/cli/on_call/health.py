@@ -13,7 +13,7 @@ from registry.errors import closest_name, did_you_mean
 from registry.values.health.capacity import InstanceState, ServiceState
 
 
-@command("health [options] [SERVICE]", FORMAT, flags_anywhere=True)
+@command("health [options] [SERVICE]", FORMAT, flags_anywhere=True, is_read=True)
 def health(call: Invocation) -> int:
     """Lists the services by their lost capacity, or the instances of one service with their failing
     checks. An instance is healthy if no check of it or of its node is critical. Without a leader,

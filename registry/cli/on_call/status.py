@@ -104,6 +104,7 @@ class Report(Diagnosis, frozen=True):
     switch("all", f"Show all rows, not only the first {ROWS_MAX} of each section."),
     FORMAT,
     http="client",
+    is_read=True,
 )
 def status(call: Invocation) -> int:
     """Says whether the registry works, from what it has just tried: the leader, the servers, and

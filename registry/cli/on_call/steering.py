@@ -47,7 +47,7 @@ _TARGET = (
     Flag("node", "The instances on this node.", default="", metavar="name"),
     Flag("zone", "The instances in this zone.", default="", metavar="name"),
 )
-_REASON = Flag("reason", "Shown in lists, and on the timeline.", default="")
+_REASON = Flag("reason", "Shown in lists, and on the timeline.", default="", lenient=True)
 _DRAIN_FLAGS = (
     *_TARGET,
     _REASON,
@@ -62,7 +62,7 @@ _WEIGHT_FLAGS = (
 )
 
 
-@command("drain [options] [SERVICE]", *_DRAIN_FLAGS, FORMAT, flags_anywhere=True)
+@command("drain [options] [SERVICE]", *_DRAIN_FLAGS, FORMAT, flags_anywhere=True, shown_by="drain")
 def drain(call: Invocation) -> int:
     """Takes an instance, a service, a node or a zone out of discovery. Unlike maint, it works
     through any agent and for a node that is down, and it outlives registrations. It asks first if a
@@ -120,7 +120,7 @@ def _put_drain(call: Invocation, target: Target) -> DrainOutcomeObject:
     return put(force=True)
 
 
-@command("undrain [options] [SERVICE]", *_TARGET, _REASON, flags_anywhere=True)
+@command("undrain [options] [SERVICE]", *_TARGET, _REASON, flags_anywhere=True, shown_by="drain")
 def undrain(call: Invocation) -> int:
     """Ends the drain of exactly this target.
 
@@ -154,7 +154,9 @@ def _warn_of_obstacles(call: Invocation, target: Target, outcome: UndrainOutcome
         warn("  This token may not read why. With node:read, `registry drain` shows it.")
 
 
-@command("weight [options] [SERVICE]", *_WEIGHT_FLAGS, FORMAT, flags_anywhere=True)
+@command(
+    "weight [options] [SERVICE]", *_WEIGHT_FLAGS, FORMAT, flags_anywhere=True, shown_by="weight"
+)
 def weight(call: Invocation) -> int:
     """Sets the weight of an instance, a service, a node or a zone, whatever is registered. Without
     arguments, it lists the weights that are set.

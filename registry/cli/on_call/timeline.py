@@ -83,6 +83,7 @@ _Entry = Decoded[TimelineEntryObject]
     Flag("limit", "Show at most this many, the newest; default 200.", unsigned, 200),
     switch("follow", "Then print new entries until interrupted. JSON has one entry per line."),
     FORMAT,
+    is_read=True,
 )
 def timeline(call: Invocation) -> None:
     """Lists changes of health, services, keys, locks, members and access control, oldest first,

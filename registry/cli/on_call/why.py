@@ -64,6 +64,7 @@ class Explanation(Fact, frozen=True):
     Flag("tag", "Ask for the instances with this tag.", default=""),
     FORMAT,
     flags_anywhere=True,
+    is_read=True,
 )
 def why(call: Invocation) -> int:
     """Lists each instance of a service, and why DNS and a health query with ?passing return it or

@@ -48,6 +48,7 @@ applications: ["*"]
     "release import [options] PREFIX DIRECTORY",
     switch("files", "Take Spring's files, such as web-prod.yml, although there are also folders."),
     flags_anywhere=True,
+    is_read=True,
 )
 def run(call: Invocation) -> None:
     """Writes the keys below a prefix into a new directory, which `release apply` accepts.

@@ -21,6 +21,7 @@ from registry.cli.command import (
     read_data,
     without_unset,
 )
+from registry.cli.lost_writes import check_hint
 from registry.cli.on_call import screen
 from registry.cli.release.directory import MANIFEST, Directory
 from registry.cli.release.holds import has_newer_correction, hold_advice
@@ -60,8 +61,12 @@ _TERMS = (
         "steps",
         "Such as 3, 25%, tag:NAME, zone:NAME or id:NAME; default 1,25%,all.",
         default=None,
+        lenient=True,
     ),
-    *(Flag(name, about, duration, None, metavar="duration") for name, about in _DURATIONS.items()),
+    *(
+        Flag(name, about, duration, None, metavar="duration", lenient=True)
+        for name, about in _DURATIONS.items()
+    ),
 )
 _OF_DIRECTORY = (
     Flag(
@@ -152,11 +157,13 @@ def plan(call: Invocation) -> int:
 
 @command(
     "release apply [options] DIRECTORY",
-    Flag("base", "Fail if the plan that printed this value is outdated.", default=""),
+    # An empty value is the base of an empty registry.
+    Flag("base", "Fail if the plan that printed this value is outdated.", default="", lenient=True),
     *_OF_DIRECTORY,
     REASON,
     DETACH,
     flags_anywhere=True,
+    shown_by="release list",
 )
 def apply(call: Invocation) -> int:
     """Releases the files of a repository. Overrides and secrets stay on top of them.
@@ -192,6 +199,7 @@ def apply(call: Invocation) -> int:
     REASON,
     DETACH,
     flags_anywhere=True,
+    shown_by="release status",
 )
 def resume(call: Invocation) -> int:
     """Continues a paused rollout, or else releases the newest files of each application.
@@ -210,7 +218,7 @@ def resume(call: Invocation) -> int:
         try:
             outcomes.append(_resume(call, app))
         except CommandError as error:  # the other applications go on
-            print(error, file=sys.stderr)
+            print(f"{error}{check_hint(error, call.command.shown_by)}", file=sys.stderr)
             statuses.add(REFUSED)
     statuses.update(report(call, each, waits=not call["detach"]) for each in outcomes if each)
     return min(statuses - {0}, default=0)
@@ -250,6 +258,7 @@ def _resume(call: Invocation, app: str) -> Decoded[ReleaseOutcomeObject] | None:
     switch("force", "Create the application even if its name looks like a typo."),
     *_OF_OVERRIDE,
     flags_anywhere=True,
+    shown_by="release list",
 )
 def set_(call: Invocation) -> int:
     """Releases values without changing the files: overrides in an emergency, or secrets.
@@ -267,7 +276,12 @@ def set_(call: Invocation) -> int:
     return _override(call, "Set", values, KeepOwn=call["keep-own"], Force=call["force"])
 
 
-@command("release unset [options] APP NAME...", *_OF_OVERRIDE, flags_anywhere=True)
+@command(
+    "release unset [options] APP NAME...",
+    *_OF_OVERRIDE,
+    flags_anywhere=True,
+    shown_by="release list",
+)
 def unset(call: Invocation) -> int:
     """Drops overrides or secrets, so that the files count again.
 
@@ -283,6 +297,7 @@ def unset(call: Invocation) -> int:
     REASON,
     FORMAT,
     flags_anywhere=True,
+    shown_by="release list",
 )
 def remove(call: Invocation) -> int:
     """Stops serving a repository with all its applications. `release status` lists repositories.

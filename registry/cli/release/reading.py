@@ -36,7 +36,7 @@ from registry.values.text.goflags import Flag
 _APPLICATIONS_MAX: Final = 20
 
 _APP = Flag("app", "Only this application.", default="", metavar="name")
-_WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="")
+_WHY_PURGED = Flag("m", "Why they are purged, for the timeline.", default="", lenient=True)
 
 
 def _read[T](call: Invocation, path: str, kind: type[T], **parameters: Any) -> Decoded[T]:
@@ -45,7 +45,7 @@ def _read[T](call: Invocation, path: str, kind: type[T], **parameters: Any) -> D
         return Decoded(exact_json(response), kind)
 
 
-@command("release list [options]", _APP, FORMAT)
+@command("release list [options]", _APP, FORMAT, is_read=True)
 def list_(call: Invocation) -> None:
     """Lists the stored releases, the newest first."""
     call.validate_argument_count(0)
@@ -70,7 +70,7 @@ def _row(release: ReleaseObject) -> list[str]:
     return [str(release.number), time, result, author, screen.excerpt(release.message)]
 
 
-@command("release show [options] NUMBER", _APP, FORMAT, flags_anywhere=True)
+@command("release show [options] NUMBER", _APP, FORMAT, flags_anywhere=True, is_read=True)
 def show(call: Invocation) -> None:
     """Shows a release with its overrides and files."""
     wanted = release_number(call.only_argument("NUMBER"))
@@ -122,7 +122,7 @@ def _print_overrides(overrides: list[OverrideObject]) -> None:
         screen.say_table([(screen.BOLD, heading), *map(row, overrides)])
 
 
-@command("release diff [options] NUMBER", _APP, FORMAT, flags_anywhere=True)
+@command("release diff [options] NUMBER", _APP, FORMAT, flags_anywhere=True, is_read=True)
 def diff(call: Invocation) -> None:
     """Shows what a release changes for each of its applications."""
     number = release_number(call.only_argument("NUMBER"))
@@ -157,7 +157,7 @@ def _print_request(rollout: RolloutObject) -> None:
     screen.say(f"  Its rollout has the steps {','.join(terms.steps)}, {durations}.")
 
 
-@command("release export [options] NUMBER DIRECTORY", _APP, flags_anywhere=True)
+@command("release export [options] NUMBER DIRECTORY", _APP, flags_anywhere=True, is_read=True)
 def export(call: Invocation) -> None:
     """Writes the files of a release into a new directory, byte for byte."""
     call.validate_argument_count(2)
@@ -176,7 +176,9 @@ def export(call: Invocation) -> None:
     print(f"Success! Wrote release {number} to {root}")
 
 
-@command("release purge [options] NUMBER...", _WHY_PURGED, flags_anywhere=True)
+@command(
+    "release purge [options] NUMBER...", _WHY_PURGED, flags_anywhere=True, shown_by="release show"
+)
 def purge(call: Invocation) -> None:
     """Erases the files of stored releases for good, for example because they have a password.
 
@@ -193,7 +195,7 @@ def purge(call: Invocation) -> None:
         print(f"Success! Erased the files of release {number}")
 
 
-@command("release status [options] [APP]", FORMAT, flags_anywhere=True)
+@command("release status [options] [APP]", FORMAT, flags_anywhere=True, is_read=True)
 def status(call: Invocation) -> None:
     """Shows the release of an application, what each of its instances has, and its overrides.
 

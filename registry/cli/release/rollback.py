@@ -52,6 +52,7 @@ from registry.values.text.goflags import Flag, switch
     REASON,
     FORMAT,
     flags_anywhere=True,
+    shown_by="release list",
 )
 def rollback(call: Invocation) -> int:
     """Ends the rollout of an application, or else returns it to what it was served before.

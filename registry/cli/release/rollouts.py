@@ -23,7 +23,9 @@ from registry.cli.responses import decode
 from registry.client import ApiError, Response, key_path
 from registry.values.text.goflags import Flag
 
-REASON = Flag("m", "The reason, for the list of releases and the timeline.", default="")
+REASON = Flag(
+    "m", "The reason, for the list of releases and the timeline.", default="", lenient=True
+)
 _SEE_STATUS = "`registry release status` lists the unfinished rollouts"
 
 _PAUSED = (
@@ -78,6 +80,7 @@ _OF_COMMIT = (
         duration,
         None,
         metavar="duration",
+        lenient=True,
     ),
 )
 
@@ -93,6 +96,7 @@ _OF_COMMIT = (
     *_OF_COMMIT,
     FORMAT,
     flags_anywhere=True,
+    is_read=True,
 )
 def wait(call: Invocation) -> int:
     """Waits for the result of a git commit or a release, also through approval or a paused rollout.
@@ -128,6 +132,7 @@ def wait(call: Invocation) -> int:
     Flag("app", "Approve only for this application.", repeat=True, metavar="name"),
     REASON,
     flags_anywhere=True,
+    shown_by="release status",
 )
 def approve(call: Invocation) -> None:
     """Approves somebody else's release. Review it with `release diff` first."""
@@ -156,6 +161,7 @@ def named_release(call: Invocation) -> int | None:
     ),
     REASON,
     flags_anywhere=True,
+    shown_by="release status",
 )
 def promote(call: Invocation) -> None:
     """Ends a rollout by giving its release to all instances now, whatever their checks say.
@@ -183,7 +189,7 @@ def promote(call: Invocation) -> None:
     steer(call, app, "promote", result, release=number)
 
 
-@command("release pause [options] APP", REASON, flags_anywhere=True)
+@command("release pause [options] APP", REASON, flags_anywhere=True, shown_by="release status")
 def pause(call: Invocation) -> None:
     """Gives the release of a rollout to no further instance. A failure still rolls it back."""
     steer(call, application_argument(call, _SEE_STATUS), "pause", _PAUSED)

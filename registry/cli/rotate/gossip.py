@@ -42,6 +42,7 @@ from registry.values.text.goflags import Flag
         metavar="path",
     ),
     http="client",
+    shown_by="keyring -list",
 )
 def rotate_gossip(call: Invocation) -> None:
     """Replaces the gossip key on all agents and in the files of `init`, without a restart.

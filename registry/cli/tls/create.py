@@ -38,6 +38,7 @@ _KINDS = ("server", "client", "cli")
     _DOMAIN_FLAG,
     switch("name-constraint", "Let the authority sign only names in the domain, and localhost."),
     http="",
+    is_consuls=True,
 )
 def create_authority(call: Invocation) -> None:
     """Writes the certificate and the key of a new certificate authority.
@@ -85,6 +86,7 @@ def create_authority(call: Invocation) -> None:
     Flag("node", "With -server: add the name NODE.server.DC.DOMAIN.", default=""),
     switch("server", "Create a certificate for a server."),
     http="",
+    is_consuls=True,
 )
 def create_certificate(call: Invocation) -> None:
     """Writes a certificate that the authority has signed, and its key.

@@ -48,6 +48,7 @@ _BAD_BODY = ErrorResponse(400, "Bad request: Request decoding failed: …")
     WRITTEN,
     _BAD_BODY,
     *rejections(entries.NAME_MISSING),
+    is_consuls=True,
 )
 async def put(request: ApiRequest) -> bool:
     """Write a configuration entry."""
@@ -89,7 +90,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     return read_response(query, meta, entries.entry_object(meta.value))
 
 
-@routes.delete("/v1/config/", *_ENTRY, KNOWN_DATACENTER, CAS, _UNKNOWN_KIND)
+@routes.delete("/v1/config/", *_ENTRY, KNOWN_DATACENTER, CAS, _UNKNOWN_KIND, is_consuls=True)
 async def delete(request: ApiRequest) -> dict[str, str] | bool:
     """Delete an entry. With `cas`, return whether it was deleted."""
     kind, slash, name = valid_text(request.argument).partition("/")

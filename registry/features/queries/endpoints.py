@@ -269,7 +269,7 @@ async def _definition_error(request: ApiRequest, query: PreparedQuery) -> str | 
     return query_error(query)
 
 
-@routes.post("/v1/query", DATACENTER, _BODY, _HAS_ID, *_INVALID_DEFINITION)
+@routes.post("/v1/query", DATACENTER, _BODY, _HAS_ID, *_INVALID_DEFINITION, is_consuls=True)
 async def create(request: ApiRequest) -> CreatedObject:
     """Create a prepared query."""
     query = await _read_definition(request)
@@ -324,7 +324,7 @@ async def get(request: ApiRequest) -> ApiResponse:
     return read_response(query, meta, [query_object(_found(request, meta))])
 
 
-@routes.put("/v1/query/", _ID, DATACENTER, _BODY, *_INVALID_DEFINITION, *_UNKNOWN)
+@routes.put("/v1/query/", _ID, DATACENTER, _BODY, *_INVALID_DEFINITION, *_UNKNOWN, is_consuls=True)
 async def update(request: ApiRequest) -> None:
     """Replace a prepared query."""
     _validate_method(request)
@@ -341,7 +341,7 @@ async def update(request: ApiRequest) -> None:
     warn_unless_in_dns("" if query.template.type else query.name)
 
 
-@routes.delete("/v1/query/", _ID, DATACENTER, *_UNKNOWN)
+@routes.delete("/v1/query/", _ID, DATACENTER, *_UNKNOWN, is_consuls=True)
 async def delete(request: ApiRequest) -> None:
     """Delete a prepared query."""
     _validate_method(request)
@@ -371,7 +371,7 @@ async def _other_method(request: ApiRequest) -> ApiResponse:
 
 
 for _method in ("OPTIONS", "POST", "HEAD", "PATCH"):
-    routes.add(_method, "/v1/query/")(_other_method)
+    routes.add(_method, "/v1/query/", is_consuls=True)(_other_method)
 
 
 def _found[T](request: ApiRequest, meta: ReadResult[T | Refused | None]) -> T:

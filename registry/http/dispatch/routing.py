@@ -76,13 +76,14 @@ class Router:
     def include(self, table: Routes) -> None:
         for pattern, routes in table.table.items():
             for method, route in routes.items():
-                self.add(method, pattern, with_parameter_check(method, pattern, route))
+                self.add(method, pattern, with_parameter_check(method, route))
 
     def add(self, method: str, pattern: str, route: Route) -> None:
         endpoint = self._patterns.setdefault(pattern, RoutedPattern(pattern, {}, {}))
         if method in endpoint.handlers:
             raise ValueError(f"{method} {pattern} is served twice")
-        endpoint.handlers[method], endpoint.operations[method] = route
+        endpoint.handlers[method] = route.handler
+        endpoint.operations[method] = route.operations
         self._length_max = max(self._length_max, len(pattern))
 
     def announce(self, endpoint: RoutedPattern) -> None:

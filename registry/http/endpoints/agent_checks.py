@@ -99,6 +99,7 @@ async def checks(request: ApiRequest) -> ApiResponse:
     ErrorResponse(500, 'ServiceID "…" does not exist'),
     NO_SCRIPTS,
     WRITE_EACH,
+    is_consuls=True,
 )
 async def register(request: ApiRequest) -> None:
     """Register a check with this agent."""
@@ -118,6 +119,7 @@ async def register(request: ApiRequest) -> None:
     ErrorResponse(500, "CheckID missing"),
     ErrorResponse(404, "Unknown check ID …"),
     WRITE_EACH,
+    is_consuls=True,
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if no node has it."""
@@ -131,19 +133,19 @@ async def deregister(request: ApiRequest) -> None:
     await change_local(request, remove)
 
 
-@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
+@routes.put("/v1/agent/check/pass/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH, is_consuls=True)
 async def report_passing(request: ApiRequest) -> None:
     """Report that a check is passing."""
     await _report(request, PASSING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
+@routes.put("/v1/agent/check/warn/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH, is_consuls=True)
 async def report_warning(request: ApiRequest) -> None:
     """Report that a check is warning."""
     await _report(request, WARNING, _NOTE.of(request))
 
 
-@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH)
+@routes.put("/v1/agent/check/fail/", _CHECK, _NOTE, _NO_TTL, _UNKNOWN, WRITE_EACH, is_consuls=True)
 async def report_critical(request: ApiRequest) -> None:
     """Report that a check is critical."""
     await _report(request, CRITICAL, _NOTE.of(request))
@@ -157,6 +159,7 @@ async def report_critical(request: ApiRequest) -> None:
     _BAD_STATUS,
     _UNKNOWN,
     WRITE_EACH,
+    is_consuls=True,
 )
 async def update(request: ApiRequest) -> None:
     """Report the status of a check."""

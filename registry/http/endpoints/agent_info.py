@@ -263,6 +263,7 @@ def _node_of(member: Member, wan: bool) -> str:
     _NO_SERVER,
     AGENT_WRITE,
     is_namespaced=True,
+    is_consuls=True,
 )
 async def join(request: ApiRequest) -> None:
     """Join the gossip pool of another agent."""
@@ -292,6 +293,7 @@ async def join(request: ApiRequest) -> None:
     _NO_WAN,
     Requires("operator", "", "write"),
     is_namespaced=True,
+    is_consuls=True,
 )
 async def force_leave(request: ApiRequest) -> None:
     """Mark a failed member as left."""
@@ -312,7 +314,7 @@ _RESTART = QueryFlag(
 )
 
 
-@routes.put("/v1/agent/leave", _RESTART, AGENT_WRITE)
+@routes.put("/v1/agent/leave", _RESTART, AGENT_WRITE, is_consuls=True)
 async def leave(request: ApiRequest) -> None:
     """Leave the gossip pool and stop the agent."""
     await request.agent.process.leave(_RESTART.of(request))
@@ -340,6 +342,7 @@ async def take_over(request: ApiRequest) -> None:
     SuccessResponse(ReloadObject, "The changed items and the outcome for each"),
     ErrorResponse(500, "…"),
     AGENT_WRITE,
+    is_consuls=True,
 )
 async def reload(request: ApiRequest) -> ApiResponse:
     """Read the configuration files again."""
@@ -416,7 +419,14 @@ _UNKNOWN_KIND = ErrorResponse(404, 'Token "…" is unknown')
 
 
 @routes.put(
-    "/v1/agent/token/", _KIND, _TOKEN, ACL_DISABLED, _UNKNOWN_KIND, AGENT_WRITE, has_secret_ids=True
+    "/v1/agent/token/",
+    _KIND,
+    _TOKEN,
+    ACL_DISABLED,
+    _UNKNOWN_KIND,
+    AGENT_WRITE,
+    has_secret_ids=True,
+    is_consuls=True,
 )
 async def set_token(request: ApiRequest) -> None:
     """Replace one of the agent's own tokens."""

@@ -28,7 +28,9 @@ _REASON = Parameter("reason", "The reason, shown with the check.")
 _UNKNOWN = ErrorResponse(404, 'No service registered with ID "…"')
 
 
-@routes.put("/v1/agent/maintenance", ENABLE, _REASON, Requires("node", OWN_NODE, "write"))
+@routes.put(
+    "/v1/agent/maintenance", ENABLE, _REASON, Requires("node", OWN_NODE, "write"), is_consuls=True
+)
 async def node_maintenance(request: ApiRequest) -> None:
     """Switch maintenance mode of this node on or off."""
     await _switch(request, service_id="")
@@ -42,6 +44,7 @@ async def node_maintenance(request: ApiRequest) -> None:
     _UNKNOWN,
     UNKNOWN_SERVICE,
     WRITE_EACH,
+    is_consuls=True,
 )
 async def service_maintenance(request: ApiRequest) -> None:
     """Switch maintenance mode of a service on or off."""

@@ -423,6 +423,7 @@ NODE_ADDRESS_HEADER = "X-Registry-Node-Address"
     ErrorResponse(500, "ServiceTaggedAddresses['…'] …"),
     WRITE_EACH,
     SuccessResponse(headers=(NODE_ADDRESS_HEADER,)),
+    is_consuls=True,
 )
 async def register(request: ApiRequest) -> ApiResponse:
     """Register a service with this agent.
@@ -490,6 +491,7 @@ def read_definition[Definition](
     ErrorResponse(500, "ServiceID missing"),
     UNKNOWN_SERVICE,
     WRITE_EACH,
+    is_consuls=True,
 )
 async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if no node has it."""

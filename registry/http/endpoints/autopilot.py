@@ -126,6 +126,7 @@ async def get_settings(request: ApiRequest) -> ApiResponse:
     _CAS,
     json_body(AutopilotObject),
     SuccessResponse(bool, "Whether the settings were written"),
+    is_consuls=True,
 )
 async def set_settings(request: ApiRequest) -> bool:
     """Replace the autopilot settings."""

@@ -105,6 +105,7 @@ _UNREGISTRABLE = rejections(
     json_body(object_schema(REGISTER_FIELDS)),
     SuccessResponse(bool),
     *_UNREGISTRABLE,
+    is_consuls=True,
 )
 async def register(request: ApiRequest) -> ApiResponse:
     """Register a node, and a service and checks on it.
@@ -132,6 +133,7 @@ async def register(request: ApiRequest) -> ApiResponse:
     DATACENTER,
     json_body(object_schema(DEREGISTER_FIELDS)),
     ErrorResponse(500, "Must provide node"),
+    is_consuls=True,
 )
 async def deregister(request: ApiRequest) -> bool:
     """Deregister a node, or one of its services or checks."""

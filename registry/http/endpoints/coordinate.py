@@ -84,7 +84,13 @@ _FIELDS = fields(
 )
 
 
-@routes.put("/v1/coordinate/update", DATACENTER, json_body(object_schema(_FIELDS)), _INCOMPATIBLE)
+@routes.put(
+    "/v1/coordinate/update",
+    DATACENTER,
+    json_body(object_schema(_FIELDS)),
+    _INCOMPATIBLE,
+    is_consuls=True,
+)
 async def update(request: ApiRequest) -> None:
     """Set the coordinate of a node."""
     given = await read_body(request, _FIELDS, "CoordinateUpdateRequest")

@@ -83,6 +83,7 @@ _UNSENT = '1 error occurred:\n\t* error broadcasting event to segment "": {}\n\n
     _PAYLOAD,
     *_UNSENDABLE,
     Requires("event", ARGUMENT, "write"),
+    is_consuls=True,
 )
 async def fire(request: ApiRequest) -> EventObject:
     """Fire an event."""

@@ -89,19 +89,19 @@ async def fingerprints(request: ApiRequest) -> list[FingerprintsObject]:
     ]
 
 
-@routes.post("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE)
+@routes.post("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE, is_consuls=True)
 async def install(request: ApiRequest) -> None:
     """Install a gossip key on all nodes."""
     await _run_in_pools(request, KeyOperation.INSTALL, await _key(request))
 
 
-@routes.put("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE)
+@routes.put("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE, is_consuls=True)
 async def use(request: ApiRequest) -> None:
     """Make an installed gossip key the primary one, used to encrypt."""
     await _run_in_pools(request, KeyOperation.USE, await _key(request))
 
 
-@routes.delete("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE)
+@routes.delete("/v1/operator/keyring", *_KEYRING, _KEY, _WRITE, is_consuls=True)
 async def remove(request: ApiRequest) -> None:
     """Remove a gossip key from all nodes."""
     await _run_in_pools(request, KeyOperation.REMOVE, await _key(request))

@@ -269,6 +269,7 @@ async def _list[Row, T](
     WRITTEN,
     DRY_RUN,
     WOULD_WRITE,
+    is_consuls=True,
 )
 async def put(request: ApiRequest) -> ApiResponse:
     """Write a key: always, if unchanged (`cas`), or with a lock."""
@@ -292,10 +293,22 @@ async def put(request: ApiRequest) -> ApiResponse:
 
 
 @routes.delete(
-    "/v1/kv/", _KEY, *_WRITE, _TREE, _NO_DRY_RUN, SuccessResponse(bool, "Whether it was deleted")
+    "/v1/kv/",
+    _KEY,
+    *_WRITE,
+    _TREE,
+    _NO_DRY_RUN,
+    SuccessResponse(bool, "Whether it was deleted"),
+    is_consuls=True,
 )
 @routes.delete(
-    "/v1/kv/", *_WRITE, _TREE, _NO_DRY_RUN, _NO_KEY, summary="Delete all keys, with `recurse`"
+    "/v1/kv/",
+    *_WRITE,
+    _TREE,
+    _NO_DRY_RUN,
+    _NO_KEY,
+    summary="Delete all keys, with `recurse`",
+    is_consuls=True,
 )
 async def delete(request: ApiRequest) -> bool:
     """Delete a key, or all keys with a prefix."""

@@ -90,7 +90,9 @@ async def raft_configuration(request: ApiRequest) -> dict[str, Any]:
     return {"Servers": facts.configuration, "Index": index if index > 1 else 0}
 
 
-@routes.delete("/v1/operator/raft/peer", DATACENTER, _ID, _ADDRESS, *_NO_PEER.values())
+@routes.delete(
+    "/v1/operator/raft/peer", DATACENTER, _ID, _ADDRESS, *_NO_PEER.values(), is_consuls=True
+)
 async def remove_peer(request: ApiRequest) -> None:
     """Remove a server from consensus."""
     if _ID.is_in(request) and _ADDRESS.is_in(request):
@@ -114,6 +116,7 @@ async def remove_peer(request: ApiRequest) -> None:
     ErrorResponse(500, "cannot find peer: there is no other voter to hand leadership to"),
     ErrorResponse(500, "… cannot lead: it is not another voter of this cluster"),
     ErrorResponse(500, "leadership was not taken over within …"),
+    is_consuls=True,
 )
 async def transfer_leader(request: ApiRequest) -> TransferObject:
     """Transfer leadership to another server."""

@@ -24,7 +24,15 @@ _FLAG = re.compile(r"(--?([a-z-]+))(=.*)?", re.DOTALL)
 
 
 @routes.get("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _OPERATOR_READ)
-@routes.post("/debug/pprof/", PROFILE, PLAIN_TEXT, ACL_DISABLED, UNKNOWN_PROFILE, _OPERATOR_READ)
+@routes.post(
+    "/debug/pprof/",
+    PROFILE,
+    PLAIN_TEXT,
+    ACL_DISABLED,
+    UNKNOWN_PROFILE,
+    _OPERATOR_READ,
+    is_consuls=True,
+)
 async def profile(request: ApiRequest) -> ApiResponse:
     """Return a profile of the agent's process; only `cmdline` exists."""
     if not request.agent.config.enable_debug and not request.agent.config.acl.enabled:

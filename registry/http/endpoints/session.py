@@ -92,6 +92,7 @@ def session_object(session: Session) -> SessionObject:
     DATACENTER,
     json_body(STRICT_BODY.schema(_CREATE_KIND), required=False),
     *_INVALID_SESSION,
+    is_consuls=True,
 )
 async def create(request: ApiRequest) -> CreatedObject:
     """Create a session.
@@ -205,14 +206,14 @@ def _session_id(request: ApiRequest) -> str:
     return _NIL_UUID if loose_uuid_error(given) else given
 
 
-@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, REASON)
+@routes.put("/v1/session/destroy/", _SESSION, DATACENTER, REASON, is_consuls=True)
 async def destroy(request: ApiRequest) -> bool:
     """Destroy a session; its locked keys are released or deleted."""
     await write(request, with_origin(request, SessionDestroy(id=_session_id(request))))
     return True
 
 
-@routes.put("/v1/session/renew/", _SESSION, *READ, _NOT_FOUND)
+@routes.put("/v1/session/renew/", _SESSION, *READ, _NOT_FOUND, is_consuls=True)
 async def renew(request: ApiRequest) -> list[SessionObject]:
     """Renew a session, which restarts its TTL."""
     session = await write(request, SessionRenew(id=_session_id(request)))

@@ -90,6 +90,7 @@ def file_response(saved: ReadResult[AsyncGenerator[bytes]]) -> ApiResponse:
     "/v1/snapshot",
     *(DATACENTER, _STALE, _WITHOUT_KEYS, _WITHOUT_SPACE, _FILE),
     *(_RESTORED, _BAD_ROW, _CORRUPT, _OVERTAKEN),
+    is_consuls=True,
 )
 async def restore(request: ApiRequest) -> ApiResponse:
     """Replace the replicated state by a snapshot, which may be one of Consul."""

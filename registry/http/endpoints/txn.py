@@ -156,6 +156,7 @@ _SHORT_BYTES = 1 << 10
     OVER_LIMIT,
     _LARGE_VALUE,
     conditional=(*BLOCKING, *CONSISTENCY),  # these apply only to read-only transactions
+    is_consuls=True,
 )
 async def run(request: ApiRequest) -> ApiResponse:
     """Run several operations in a transaction."""

@@ -1,7 +1,7 @@
 """Refuses the query parameters that a write would otherwise ignore.
 
-`PUT /v1/release/apply?dry-run` must not release. Consul's own endpoints are exempt, because its
-clients send parameters such as `stale` and `wait` with every request.
+`PUT /v1/release/apply?dry-run` must not release. A route that is declared with `is_consuls` is
+exempt, because Consul's clients send parameters such as `stale` and `wait` with every request.
 """
 
 from functools import wraps
@@ -12,16 +12,6 @@ from registry.http.api import ApiRequest, ApiResponse, Route
 from registry.http.operations import ErrorResponse, Parameter
 from registry.http.requests.query_string import Parameters
 
-#: The beginnings of the paths at which Consul accepts writes. Any other route is strict.
-_CONSULS: Final = (
-    "/debug/",
-    *(f"/v1/{name}/" for name in ("acl", "agent", "catalog", "coordinate", "event", "internal")),
-    *(f"/v1/{name}" for name in ("config", "kv/", "query", "session/", "snapshot", "txn")),
-    *(f"/v1/operator/{name}" for name in ("autopilot/", "keyring", "raft/")),
-)
-#: Our own routes below those paths.
-_OURS: Final = ("/v1/acl/explain", "/v1/agent/consul-files", "/v1/agent/take-over")
-
 #: Clients add these parameters to every request.
 _EVERYWHERE: Final = frozenset(("dc", "datacenter", "token", "ns", "partition", "pretty"))
 
@@ -29,10 +19,9 @@ _UNKNOWN: Final = ErrorResponse(400, 'Nothing was changed: unknown parameter "â€
 _REPEATED: Final = ErrorResponse(400, 'Nothing was changed: the parameter "â€¦" has several values')
 
 
-def with_parameter_check(method: str, pattern: str, route: Route) -> Route:
+def with_parameter_check(method: str, route: Route) -> Route:
     """Return a route of the core. If it is a write that Consul lacks, it checks its parameters."""
-    is_consuls = pattern.startswith(_CONSULS) and pattern not in _OURS
-    if is_consuls or method in ("GET", "HEAD", "OPTIONS"):
+    if route.is_consuls or method in ("GET", "HEAD", "OPTIONS"):
         return route
     parameters = (each for form in route.operations for each in form.all_parameters())
     declared = {each.name: each for each in parameters if each.location == "query"}

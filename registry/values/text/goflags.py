@@ -96,7 +96,8 @@ class Flag(NamedTuple):
     With `boolean` as `convert`, the flag is a switch. `metavar` represents the value in the help
     text. Flags with the same `into` share one list of values, which keeps the order between them.
     With `once`, a second use is an error and does not replace the first. With `needs_value`, an
-    empty value is an error.
+    empty value is an error. `strict` sets both, unless the flag is `lenient`: it selects nothing,
+    but describes a change or says how to make it.
     """
 
     name: str
@@ -108,6 +109,7 @@ class Flag(NamedTuple):
     into: str = ""
     once: bool = False
     needs_value: bool = False
+    lenient: bool = False
 
     @property
     def place(self) -> str:
@@ -117,6 +119,12 @@ class Flag(NamedTuple):
     @property
     def is_switch(self) -> bool:
         return self.convert is boolean
+
+    def strict(self) -> Flag:
+        """Return a flag that must have a value, and may be repeated only if every value counts."""
+        if self.lenient or self.is_switch:
+            return self
+        return self._replace(once=not self.repeat, needs_value=True)
 
 
 def switch(name: str, about: str, *, default: bool = False) -> Flag:

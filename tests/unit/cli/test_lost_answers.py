@@ -15,7 +15,7 @@ import pytest
 
 from registry import errors
 from registry.agent.caller import Caller
-from registry.cli.table import COMMANDS, load
+from registry.cli.table import COMMANDS, load, longest_name
 from registry.client import Client, Settings
 from registry.testing.agent_thread import agent_thread
 from registry.testing.command_line import command_process
@@ -104,6 +104,12 @@ def test_every_command_is_classified():
         if load(name).http and name.split()[-1] not in READING and not name.startswith(REPEATING)
     }
     assert writing == WRITES.keys()
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_the_command_that_shows_a_write_exists(name):
+    assert longest_name(load(name).shown_by.split(), COMMANDS)
+    assert not (load(name).is_read and name in WRITES)
 
 
 class Proxy(ThreadingHTTPServer):
@@ -217,7 +223,7 @@ def test_a_lost_answer_is_called_unknown(cli, world, name, on_write):
         done = cli(*name.split(), f"-http-addr={proxy.http_address}", *words)
     assert done.status == 1
     assert "the change may have been made" in done.err
-    assert "check with `registry " in done.err
+    assert f"check with `registry {load(name).shown_by}`" in done.err
     for claim in ("failed", "did not", "nothing was"):
         assert claim not in done.err.lower()
 

@@ -5,9 +5,11 @@ import uuid
 
 import pytest
 
-from registry.cli.selecting import is_own_write
+from registry.cli.command import CommandSpec
+from registry.cli.main import run
 from registry.cli.table import COMMANDS, load
 from registry.testing.agent_thread import agent_thread
+from registry.values.text.goflags import Flag
 
 KEY = "MDEyMzQ1Njc4OWFiY2RlZg=="
 UNKNOWN = str(uuid.UUID(int=7 << 100))
@@ -86,10 +88,9 @@ def test_a_folder_without_its_slash_selects_nothing(admin):
 SELECTING = [
     (name, flag)
     for name in COMMANDS
-    if is_own_write(name)
+    if not (load(name).is_consuls or load(name).is_read)
     for flag in load(name).all_flags
-    if flag.name
-    in ("app", "datacenter", "id", "node", "profile", "release", "repository", "to", "zone")
+    if not (flag.lenient or flag.is_switch)
 ]
 
 
@@ -98,9 +99,26 @@ def test_a_selecting_flag_is_neither_empty_nor_overruled(cli, stub, name, flag):
     done = cli(*name.split(), f"-{flag.name}=", "web", "a=1")
     assert (done.status, f"The value of -{flag.name} is empty" in done.err) == (1, True)
     if not flag.repeat:
-        done = cli(*name.split(), f"-{flag.name}=1", f"-{flag.name}=2", "web", "a=1")
+        given = f"-{flag.name}={'1s' if flag.metavar == 'duration' else 1}"
+        done = cli(*name.split(), given, given, "web", "a=1")
         assert (done.status, "only once" in done.err) == (1, True)
     assert not stub.requests
+
+
+def test_a_command_is_strict_unless_it_declares_otherwise(capsys):
+    flags = (Flag("app"), Flag("m", lenient=True))
+    new = CommandSpec("new [options]", lambda call: 0, flags)
+    assert run(new, ["-app="]) == 1
+    assert run(new, ["-m=", "-token=", "-ca-file="]) == 0
+    assert run(new._replace(is_consuls=True), ["-app="]) == 0
+    assert run(new._replace(is_read=True), ["-app="]) == 0
+    assert run(new._replace(is_read=True, flags=[Flag("app").strict()]), ["-app="]) == 1
+
+
+def test_init_does_not_take_an_empty_primary_for_none(cli):
+    done = cli("init", "-server=s1=10.0.0.1", "-datacenter=dc2", "-primary=")
+    assert done.status == 1
+    assert "The value of -primary is empty" in done.err
 
 
 def test_a_reason_and_the_flags_of_consuls_commands_may_be_empty(admin):

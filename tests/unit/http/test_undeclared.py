@@ -2,30 +2,20 @@
 
 import pytest
 
-from registry.http import openapi
-from registry.http.app import build_routes
+from registry.http.app import tables_of
 from registry.http.extensions import http_hook
 from registry.testing.agent_thread import agent_thread
 from registry.testing.serving import make_facade
 
-#: Consul's writes, by the first parts of their paths. Every other write is tried below.
-CONSULS = """
-    acl/auth-method acl/binding-rule acl/bootstrap acl/clone acl/create acl/destroy acl/login
-    acl/logout acl/oidc acl/policy acl/role acl/rules acl/templated-policy acl/token acl/update
-    agent/check agent/force-leave agent/join agent/leave agent/maintenance agent/reload
-    agent/service agent/token catalog/deregister catalog/register config coordinate/update
-    event/fire internal/acl/authorize kv operator/autopilot operator/keyring operator/raft/peer
-    operator/raft/transfer-leader query session/create session/destroy session/renew snapshot txn
-""".split()  # noqa: SIM905 - easier to read than a list
-
 
 def own_writes():
     facade = make_facade()
-    router = build_routes(facade.plugins.from_features(http_hook, facade))
-    consuls = ("/debug/", *(f"/v1/{each}/" for each in CONSULS))
-    for path, method, form in openapi.forms_of(router.endpoints()):
-        if method != "GET" and not f"{path}/".startswith(consuls):
-            yield pytest.param(method, path, form, id=f"{method} {path}")
+    for table in tables_of(facade.plugins.from_features(http_hook, facade)):
+        for pattern, routes in table.table.items():
+            for method, route in routes.items():
+                for form in route.operations if method != "GET" and not route.is_consuls else ():
+                    path = pattern + form.path_template()
+                    yield pytest.param(method, path, form, id=f"{method} {path}")
 
 
 @pytest.fixture(scope="module")
@@ -53,6 +43,13 @@ def test_a_dry_run_that_does_not_exist_changes_nothing(client):
     client.delete("/v1/history/config/a", {"dry-run": True}, accept=(400,))
     usual = {"dc": "dc1", "token": "t", "ns": "default", "partition": "default", "pretty": True}
     assert client.delete("/v1/history/config/a", usual).json() == {"Versions": 1}
+
+
+def test_our_route_below_a_path_of_consul_is_strict(client):
+    for name in ("web-1", "web-2"):
+        client.put("/v1/agent/service/register", {"x": "1"}, json_body={"ID": name, "Name": "web"})
+    client.put("/v1/agent/service/restart/web-1", {"dry-run": True}, accept=(400,))
+    assert client.get("/v1/agent/checks").json() == {}
 
 
 def test_consuls_writes_and_all_reads_ignore_other_parameters(client):

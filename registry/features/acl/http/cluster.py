@@ -56,6 +56,7 @@ _BOOTSTRAP_FIELDS: Final = fields_of(AclBootstrapCall, "hop")
     json_body(object_schema(_BOOTSTRAP_FIELDS), required=False),
     _DONE,
     *rejections("Invalid bootstrap reset …", "Invalid Token: …"),
+    is_consuls=True,
 )
 async def bootstrap(request: ApiRequest) -> BootstrapTokenObject:
     """Create the first management token."""

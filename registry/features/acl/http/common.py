@@ -35,9 +35,11 @@ class AclRoutes(Routes):
 
     @override
     def add[Function: Endpoint](
-        self, method: str, pattern: str, *parts: Part, **more: Any
+        self, method: str, pattern: str, *parts: Part, is_consuls: bool = False, **more: Any
     ) -> Callable[[Function], Function]:
-        add_route = super().add(method, pattern, *parts, ACL_DISABLED, **more)
+        add_route = super().add(
+            method, pattern, *parts, ACL_DISABLED, is_consuls=is_consuls, **more
+        )
 
         def register(function: Function) -> Function:
             add_route(function)

@@ -65,13 +65,13 @@ async def _command(request: ApiRequest) -> SetLegacyToken:
     return SetLegacyToken(secret=secret, name=name, kind=kind or "client", rules=rules)
 
 
-@routes.put("/v1/acl/create", *_SET)
+@routes.put("/v1/acl/create", *_SET, is_consuls=True)
 async def create(request: ApiRequest) -> LegacyIdObject:
     """Create a legacy token."""
     return {"ID": await write(request, await _command(request))}
 
 
-@routes.put("/v1/acl/update", *_SET, _NO_ID)
+@routes.put("/v1/acl/update", *_SET, _NO_ID, is_consuls=True)
 async def update(request: ApiRequest) -> LegacyIdObject:
     """Replace a legacy token, or create it with this id."""
     command = await _command(request)
@@ -80,14 +80,14 @@ async def update(request: ApiRequest) -> LegacyIdObject:
     return {"ID": await write(request, command)}
 
 
-@routes.put("/v1/acl/destroy/", _SECRET, KNOWN_DATACENTER, _ANONYMOUS)
+@routes.put("/v1/acl/destroy/", _SECRET, KNOWN_DATACENTER, _ANONYMOUS, is_consuls=True)
 async def destroy(request: ApiRequest) -> bool:
     """Delete a token, given its secret."""
     await write(request, DestroyLegacyToken(secret=_SECRET.of(request)))
     return True
 
 
-@routes.put("/v1/acl/clone/", _SECRET, KNOWN_DATACENTER, _DENIED)
+@routes.put("/v1/acl/clone/", _SECRET, KNOWN_DATACENTER, _DENIED, is_consuls=True)
 async def clone(request: ApiRequest) -> ReadResponse[LegacyIdObject]:
     """Create a copy of a legacy token."""
     query = GetOwnToken(secret=_SECRET.of(request))

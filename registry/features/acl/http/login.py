@@ -129,8 +129,8 @@ _SET_RULE: Final[tuple[Part, ...]] = (
 )
 
 
-@routes.put("/v1/acl/auth-method", *_SET_METHOD, summary="Create an auth method")
-@routes.put("/v1/acl/auth-method/", _NAME, *_SET_METHOD)
+@routes.put("/v1/acl/auth-method", *_SET_METHOD, summary="Create an auth method", is_consuls=True)
+@routes.put("/v1/acl/auth-method/", _NAME, *_SET_METHOD, is_consuls=True)
 async def set_auth_method(request: ApiRequest) -> AuthMethodObject:
     """Create or replace an auth method."""
     given = await read_body(request, _METHOD_FIELDS, "ACLAuthMethod", _BAD_METHOD)
@@ -155,15 +155,15 @@ async def list_auth_methods(request: ApiRequest) -> ReadResponse[list[ListedAuth
     return await respond(request, ListAuthMethods(), JsonList(_listed_method_object))
 
 
-@routes.delete("/v1/acl/auth-method/", _NAME, DATACENTER)
+@routes.delete("/v1/acl/auth-method/", _NAME, DATACENTER, is_consuls=True)
 async def delete_auth_method(request: ApiRequest) -> bool:
     """Delete an auth method, with its binding rules and its tokens."""
     await write(request, DeleteAuthMethod(name=_NAME.of(request)))
     return True
 
 
-@routes.put("/v1/acl/binding-rule", *_SET_RULE, summary="Create a binding rule")
-@routes.put("/v1/acl/binding-rule/", _RULE_ID, *_SET_RULE)
+@routes.put("/v1/acl/binding-rule", *_SET_RULE, summary="Create a binding rule", is_consuls=True)
+@routes.put("/v1/acl/binding-rule/", _RULE_ID, *_SET_RULE, is_consuls=True)
 async def set_binding_rule(request: ApiRequest) -> BindingRuleObject:
     """Replace a binding rule."""
     given = await read_body(request, _RULE_FIELDS, "ACLBindingRule", _BAD_RULE)
@@ -188,7 +188,7 @@ async def list_binding_rules(request: ApiRequest) -> ReadResponse[list[BindingRu
     return await respond(request, query, JsonList(_rule_object))
 
 
-@routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID)
+@routes.delete("/v1/acl/binding-rule/", _RULE_ID, DATACENTER, NO_UUID, is_consuls=True)
 async def delete_binding_rule(request: ApiRequest) -> bool:
     """Delete a binding rule."""
     await write(request, DeleteBindingRule(id=_RULE_ID.of(request)))
@@ -202,6 +202,7 @@ async def delete_binding_rule(request: ApiRequest) -> bool:
     NOT_FOUND,
     DENIED,
     *rejections("missing jwt", "error …", "no …", "the …", "computed …", "Invalid Auth Method: …"),
+    is_consuls=True,
 )
 async def login(request: ApiRequest) -> TokenObject:
     """Exchange a bearer token for an ACL token. This needs no permission."""
@@ -209,7 +210,7 @@ async def login(request: ApiRequest) -> TokenObject:
     return token_object(await request.caller.ask(LoginCall(**given)))
 
 
-@routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, DENIED)
+@routes.post("/v1/acl/logout", DATACENTER, NOT_FOUND, DENIED, is_consuls=True)
 async def logout(request: ApiRequest) -> bool:
     """Delete the token of this request, which must come from a login."""
     query = GetOwnToken(secret=request.token)

@@ -53,6 +53,7 @@ async def list_oidc_methods(request: ApiRequest) -> ReadResponse[list[OidcMethod
     object_body(_START_FIELDS, BAD_LOGIN),
     NOT_FOUND,
     *rejections("error …", "the …", "Invalid Auth Method: …"),
+    is_consuls=True,
 )
 async def oidc_auth_url(request: ApiRequest) -> AuthUrlObject:
     """Start a login, and return the provider's URL to open in a browser."""
@@ -67,6 +68,7 @@ async def oidc_auth_url(request: ApiRequest) -> AuthUrlObject:
     NOT_FOUND,
     DENIED,
     *rejections("error …", "no …", "the …", "computed …", "Invalid Auth Method: …"),
+    is_consuls=True,
 )
 async def oidc_callback(request: ApiRequest) -> TokenObject:
     """Exchange the `state` and `code` with which the browser has returned for an ACL token.

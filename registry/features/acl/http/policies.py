@@ -78,8 +78,8 @@ _SET_POLICY: Final[Parts] = (
 _SET_ROLE: Final[Parts] = (*_SET, object_body(_ROLE_FIELDS, _BAD_ROLE), *INVALID_LINKS)
 
 
-@routes.put("/v1/acl/policy", *_SET_POLICY, summary="Create a policy")
-@routes.put("/v1/acl/policy/", _POLICY_ID, *_SET_POLICY, _BUILTIN)
+@routes.put("/v1/acl/policy", *_SET_POLICY, summary="Create a policy", is_consuls=True)
+@routes.put("/v1/acl/policy/", _POLICY_ID, *_SET_POLICY, _BUILTIN, is_consuls=True)
 async def set_policy(request: ApiRequest) -> PolicyObject:
     """Replace a policy."""
     given = await read_body(request, _POLICY_FIELDS, "ACLPolicy", _BAD_POLICY)
@@ -114,15 +114,15 @@ async def list_policies(request: ApiRequest) -> ReadResponse[list[ListedPolicyOb
     return await respond(request, ListPolicies(), JsonList(listed_policy_object))
 
 
-@routes.delete("/v1/acl/policy/", _POLICY_ID, KNOWN_DATACENTER, NO_UUID, _BUILTIN)
+@routes.delete("/v1/acl/policy/", _POLICY_ID, KNOWN_DATACENTER, NO_UUID, _BUILTIN, is_consuls=True)
 async def delete_policy(request: ApiRequest) -> bool:
     """Delete a policy."""
     await write(request, DeletePolicy(id=_POLICY_ID.of(request)))
     return True
 
 
-@routes.put("/v1/acl/role", *_SET_ROLE, summary="Create a role")
-@routes.put("/v1/acl/role/", _ROLE_ID, *_SET_ROLE)
+@routes.put("/v1/acl/role", *_SET_ROLE, summary="Create a role", is_consuls=True)
+@routes.put("/v1/acl/role/", _ROLE_ID, *_SET_ROLE, is_consuls=True)
 async def set_role(request: ApiRequest) -> RoleObject:
     """Replace a role."""
     given = await read_body(request, _ROLE_FIELDS, "ACLRole", _BAD_ROLE)
@@ -153,7 +153,7 @@ async def list_roles(request: ApiRequest) -> ReadResponse[list[RoleObject]]:
     return await respond(request, ListRoles(policy=BY_POLICY.of(request)), JsonList(role_object))
 
 
-@routes.delete("/v1/acl/role/", _ROLE_ID, KNOWN_DATACENTER, NO_UUID)
+@routes.delete("/v1/acl/role/", _ROLE_ID, KNOWN_DATACENTER, NO_UUID, is_consuls=True)
 async def delete_role(request: ApiRequest) -> bool:
     """Delete a role."""
     await write(request, DeleteRole(id=_ROLE_ID.of(request)))

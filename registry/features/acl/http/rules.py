@@ -41,7 +41,14 @@ _BAD_ACCESS: Final = ErrorResponse(400, "Bad request: Invalid access level for â
 _RULES: Final = Body(TEXT, media=TEXT_MEDIA, required=False, errors=(_BAD_RULES, TOO_LARGE))
 
 
-@routes.post("/v1/acl/rules/translate", _RULES, PLAIN_TEXT, is_namespaced=True, has_secret_ids=True)
+@routes.post(
+    "/v1/acl/rules/translate",
+    _RULES,
+    PLAIN_TEXT,
+    is_namespaced=True,
+    has_secret_ids=True,
+    is_consuls=True,
+)
 async def translate(request: ApiRequest) -> ApiResponse:
     """Rewrite legacy rules in the syntax of policies."""
     (await request.caller.permissions()).validate("acl", "", "read")
@@ -80,6 +87,7 @@ async def _translation(rules: str) -> ApiResponse:
     _TOO_MANY,
     _BAD_RESOURCE,
     _BAD_ACCESS,
+    is_consuls=True,
 )
 async def authorize(request: ApiRequest) -> list[AuthorizationObject]:
     """Say for each access whether the request's token allows it in the agent's datacenter."""

@@ -71,6 +71,7 @@ async def get_template(request: ApiRequest) -> TemplateObject:
     json_body(object_schema(_VARIABLES), required=False),
     _UNKNOWN,
     _INVALID,
+    is_consuls=True,
 )
 async def preview_template(request: ApiRequest) -> PolicyObject:
     """Return the policy that a template gives with these variables. Nothing is stored."""

@@ -118,9 +118,11 @@ _SET: Final[Parts] = (
 )
 
 
-@routes.put("/v1/acl/token", *_SET, summary="Create a token")
-@routes.put("/v1/acl/token/", ACCESSOR, *_SET, _OTHER_ID)
-@routes.put("/v1/acl/token/", ACCESSOR, _CLONE, *_SET, NOT_FOUND, summary="Clone a token")
+@routes.put("/v1/acl/token", *_SET, summary="Create a token", is_consuls=True)
+@routes.put("/v1/acl/token/", ACCESSOR, *_SET, _OTHER_ID, is_consuls=True)
+@routes.put(
+    "/v1/acl/token/", ACCESSOR, _CLONE, *_SET, NOT_FOUND, summary="Clone a token", is_consuls=True
+)
 async def set_token(request: ApiRequest) -> TokenObject:
     """Replace the description and the permissions of a token."""
     given = await read_body(request, _FIELDS, "ACLToken", _BAD_BODY)
@@ -185,7 +187,7 @@ async def list_tokens(request: ApiRequest) -> ReadResponse[list[TokenObject]]:
     return await respond(request, query, JsonList(listed_token_object))
 
 
-@routes.delete("/v1/acl/token/", ACCESSOR, DATACENTER, *_UNDELETABLE)
+@routes.delete("/v1/acl/token/", ACCESSOR, DATACENTER, *_UNDELETABLE, is_consuls=True)
 async def delete_token(request: ApiRequest) -> bool:
     """Delete a token."""
     await write(request, DeleteToken(accessor=ACCESSOR.of(request)))
