@@ -83,9 +83,12 @@ def history(call: Invocation) -> None:
     path, recurse = _keys(call, "/v1/history")
     failure = "Error reading the history"
     if call["at"]:
-        asked = {"at": _point(call["at"]), "raw": not call.wants_json, "recurse": recurse}
-        found = _request(call, "GET", path, asked, failure)
-        return print_json(found.json()) if call.wants_json else say_bytes(found.body)
+        asked = {"at": _point(call["at"]), "recurse": recurse}
+        # Only this request fails for a value that is erased or hidden, so send it in both formats.
+        value = _request(call, "GET", path, asked | {"raw": True}, failure).body
+        if call.wants_json:
+            return print_json(_request(call, "GET", path, asked, failure).json())
+        return say_bytes(value)
     if not call["limit"]:
         raise CommandError("-limit must be at least 1")
     asked = {"recurse": recurse, "from": _point(call["since"]), "to": _point(call["until"])}

@@ -65,8 +65,10 @@ def _inspect(call: Invocation, archive: BinaryIO, meta: dict[str, Any]) -> None:
         with _state(archive) as (rows, consul):
             types, keys, content = _measure(call, rows, has_keys=has_keys)
     except StorageError as error:
-        if is_json or has_keys:
+        if has_keys:
             raise CommandError(f"{_UNREADABLE}: {error}") from error
+        if is_json:
+            print_json({"Meta": meta})
         warn(f"{_NOT_RESTORABLE}: {error}")
         return
     if is_json:

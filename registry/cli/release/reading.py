@@ -275,14 +275,14 @@ def _print_application(call: Invocation, app: str) -> None:
     )
     overrides = Decoded(_overrides(call, app), list[OverrideObject])
     found = answer.value
-    if call.wants_json:
-        print_exact(answer.json | {"Overrides": overrides.json})
-        return
     current = found.release
     rollout = found.rollout
     if not (current or rollout or found.instances):
         text = f"There is no configuration for {screen.plain(app)}: see `registry release status`"
         raise CommandError(text)
+    if call.wants_json:
+        print_exact(answer.json | {"Overrides": overrides.json})
+        return
     screen.say(f"{app} is on release {current}." if current else f"{app} has no release.")
     if rollout:
         screen.say(f"Release {rollout.release} is unfinished. {progress_text(rollout)}.")

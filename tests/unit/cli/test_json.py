@@ -2,12 +2,14 @@
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from registry.cli.command import FORMAT
 from registry.cli.output import print_json
-from registry.cli.table import COMMANDS, longest_name
+from registry.cli.table import COMMANDS, load, longest_name
 from registry.testing.command_line import RunCommand, Stub
 
 #: Command line -> a part of its output, and the value of that part.
@@ -71,3 +73,34 @@ def test_maintenance(cli: RunCommand, stub: Stub) -> None:
 def test_control_characters_are_escaped(capsys: pytest.CaptureFixture[str]) -> None:
     print_json("\u00e4\x1b\x9b")
     assert capsys.readouterr().out == '"\u00e4\\u001b\\u009b"\n'
+
+
+#: Each command gets these in turn: nothing, and names that are missing or exist.
+ARGUMENTS = ("", "nosuch", "999", "formats", "formats/a")
+
+
+@pytest.mark.parametrize("name", [name for name in COMMANDS if FORMAT in load(name).flags])
+def test_the_format_never_changes_the_exit_status(registry: RunCommand, name: str) -> None:
+    command = load(name)
+    registry("kv", "put", "formats/a", "1")
+    Path("formats").mkdir()
+    takes_argument = not command.usage.endswith("[options]")
+    for argument in ARGUMENTS if takes_argument else ARGUMENTS[:1]:
+        if argument and name in ("drain", "weight"):
+            continue  # -format is only for their lists
+        statuses = [
+            registry(*name.split(), f"-format={form}", *argument.split()).status
+            for form in ("pretty", "json")
+        ]
+        assert statuses[0] == statuses[1], argument
+
+
+@pytest.mark.parametrize("form", ["pretty", "json"])
+def test_an_erased_value_fails_in_each_format(registry: RunCommand, form: str) -> None:
+    key = f"config/erased/{form}"
+    registry("kv", "put", key, "secret")
+    index = json.loads(registry("kv", "get", "-format=json", key).out)["ModifyIndex"]
+    registry("kv", "put", key, "other")
+    assert registry("kv", "history", f"-format={form}", f"-at={index}", key).status == 0
+    registry("kv", "purge", key)
+    assert registry("kv", "history", f"-format={form}", f"-at={index}", key).status == 1

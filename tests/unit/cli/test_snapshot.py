@@ -75,7 +75,10 @@ def test_inspect_a_snapshot_of_another_program(cli: RunCommand, tmp_path: Path) 
         "ID           2-7-1\nSize         5\nIndex        7\nTerm         2\nVersion      1\n",
     )
     assert "this program cannot restore it" in err
-    for words in (["inspect", "-kvdetails"], ["inspect", "-format=json"], ["decode"]):
+    status, out, err = cli("snapshot", "inspect", "-format=json", "a.snap")
+    assert (status, list(json.loads(out))) == (0, ["Meta"])
+    assert "this program cannot restore it" in err
+    for words in (["inspect", "-kvdetails"], ["decode"]):
         status, _, err = cli("snapshot", *words, "a.snap")
         assert (status, err.startswith("Error reading the state")) == (1, True)
 
