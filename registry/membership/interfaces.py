@@ -30,6 +30,7 @@ import msgspec
 
 from registry.membership.addresses import Address
 from registry.membership.swim.wire import SwimNode
+from registry.values.reporting.log_fields import LogFields
 
 #: How many TCP requests a node serves at a time. Further requests wait, except pings.
 STREAMS_MAX = 128
@@ -196,10 +197,15 @@ class LeaveSent(msgspec.Struct, frozen=True):
 class LogNotice(msgspec.Struct, frozen=True):
     """A message for the shell to log, since the cores have no logger."""
 
-    text: str
+    message: str
+    fields: LogFields
     is_warning: bool = True
     #: Whether it reports an unanswered probe. The shell may know a cause on this host.
     is_of_probe: bool = False
+
+    @property
+    def text(self) -> str:
+        return f"{self.message}: {self.fields}" if self.fields else self.message
 
 
 SwimOutput: TypeAlias = (

@@ -59,7 +59,7 @@ class Watcher:
         self._namespace = namespace
         self._apply = apply
         self._listed = listed
-        self._subject = f"kind={kind.__name__} namespace={namespace}"
+        self._subject = (kind.__name__, namespace)
         self._versions: dict[Key, str] = {}
         self._error, self._failures = "", 0  # the last error, and how often in a row it came
 
@@ -118,7 +118,9 @@ class Watcher:
     def _note_success(self) -> None:
         """Reset the failure count. Only a watch counts: listing may work while watching fails."""
         if self._error:
-            self._context.logger.info("resumed watching Kubernetes: %s", self._subject)
+            self._context.logger.info(
+                "resumed watching Kubernetes: kind=%s namespace=%s", *self._subject
+            )
         self._error = ""
         self._failures = 0
 
@@ -132,8 +134,9 @@ class Watcher:
             self._error = text
             self._failures = 0
             self._context.logger.warning(
-                "cannot watch Kubernetes, so its instances stay as they are: %s error=%s",
-                self._subject,
+                "cannot watch Kubernetes, so its instances stay as they are: "
+                "kind=%s namespace=%s error=%s",
+                *self._subject,
                 text,
             )
         self._failures += 1

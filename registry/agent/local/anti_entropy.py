@@ -66,6 +66,7 @@ from registry.values.catalog import (
     fold,
 )
 from registry.values.definitions import CheckDefinition, ServiceDefinition
+from registry.values.reporting.log_fields import LogFields
 from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import LIST
 from registry.values.steering import as_registered, is_drain
@@ -406,24 +407,22 @@ class AntiEntropy:
             yield
         except PermissionDenied as denied:
             cause: Cause = "unknown-token" if isinstance(denied, TokenNotFound) else "denied"
-            self._log_blocked(
-                kind, name, "ACLs", f"accessor={denied.accessor} error={explained(denied)}"
-            )
+            self._log_blocked(kind, name, "ACLs", accessor=denied.accessor, error=explained(denied))
             # Leave the error's text out of the report to the leader. It may contain names that the
             # report's readers are not allowed to see.
             self._retry_later(kind, name, cause)
         except ServerTooOld as error:
-            self._log_blocked(kind, name, "an older server", f"error={error}")
+            self._log_blocked(kind, name, "an older server", error=error)
             self._retry_later(kind, name, "old-server", str(error))
         except Rejected as error:
-            self._log_blocked(kind, name, "the catalog", f"error={error}")
+            self._log_blocked(kind, name, "the catalog", error=error)
             self._retry_later(kind, name, "rejected", str(error))
             if not self._denied_syncs:  # another client may have removed the service of a check
                 self._sync_fully_by(self._clock.monotonic())
 
-    def _log_blocked(self, kind: BlockedKind, name: str, cause: str, details: str) -> None:
+    def _log_blocked(self, kind: BlockedKind, name: str, cause: str, **fields: object) -> None:
         if (kind, name) not in self._denied:
-            logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, details)
+            logger.warning("sync blocked by %s: %s=%s %s", cause, kind, name, LogFields(fields))
 
     def _retry_later(self, kind: BlockedKind, name: str, cause: Cause, error: str = "") -> None:
         service = ""

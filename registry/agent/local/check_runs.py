@@ -1,7 +1,6 @@
 """Runs the checks of this node, and takes their results as their states."""
 
 import asyncio
-import json
 import logging
 import random
 from collections.abc import Mapping
@@ -278,10 +277,10 @@ def _log_status(check: LocalCheck, status: str, output: str) -> None:
     is_expected = status == PASSING or is_restart_id(check.check_id)
     logger.log(
         logging.INFO if is_expected else logging.WARNING,
-        "Check is now %s: check=%s output=%s",
+        'Check is now %s: check=%s output="%s"',
         status,
         check.check_id,
-        json.dumps(shortened(output.strip()), ensure_ascii=False),
+        shortened(output.strip()),
     )
 
 

@@ -38,14 +38,14 @@ class LogFile:
 
     A file that is too large or too old is renamed to `NAME-<unix nanoseconds>.EXT`; 0 means no
     limit. `max_files` of these archives are kept; 0 keeps all, a negative number none. A device or
-    a pipe is never rotated. `warn` receives a line if a rotation fails.
+    a pipe is never rotated. `warn` is called like a logger if a rotation fails.
     """
 
     path: Path
     max_bytes: int
     max_age_s: float
     max_files: int
-    warn: Callable[[str], object]
+    warn: Callable[..., object]
     #: The permissions of a private file; None leaves them to the umask.
     mode: int | None = None
     is_durable: bool = False
@@ -151,7 +151,7 @@ class LogFile:
             self._prune()
         except OSError as error:
             self._rotate_from = time.monotonic() + ROTATE_AGAIN_S
-            self.warn(f'cannot rotate a log file: path={self.path} error="{error.strerror}"')
+            self.warn('cannot rotate a log file: path=%s error="%s"', self.path, error.strerror)
         self.close()
         self._open()
         return self._size()

@@ -3,9 +3,8 @@
     2026-01-02T03:04:05.678Z [INFO]  agent: Synced service: service=web
 
 Our loggers are named after packages (`registry.http`); log lines show Consul's module names
-(`agent.http`). The `key=value ...` pairs at the end of a line are part of its message; the JSON
-format splits them into fields. `configure` sets up logging for the process, `LogTap` serves
-`/v1/agent/monitor`.
+(`agent.http`). `registry.values.reporting.log_fields` has the rule for `key=value` fields.
+`configure` sets up logging for the process, `LogTap` serves `/v1/agent/monitor`.
 """
 
 import asyncio
@@ -37,6 +36,7 @@ from registry.errors import ConfigError, escape_bytes
 from registry.redaction import redact_urls
 from registry.runtime import plugin_logs, start_state
 from registry.runtime.journal import with_priority
+from registry.values.reporting.log_fields import log_line
 from registry.values.sizes.limits import MESSAGE, escaped_json, printable, shortened
 
 #: The longest wait for a syslog whose queue is full. It blocks the event loop.
@@ -65,9 +65,6 @@ SYSLOG = "/dev/log"
 #: counted.
 TAP_LINES_MAX = 512
 
-#: Matches `key=value`. Clients control parts of a message, so the pattern must not backtrack.
-_PAIR = re.compile(r'(?<![^:\s])([\w.-]++)=("(?:[^"\\]|\\.)*+"|\[[^\[\]]*+\]|[^\s"]*+)(?:\s++|\Z)')
-
 
 def module_of(logger: str) -> str:
     """Return the module name for lines of this logger."""
@@ -92,58 +89,40 @@ class TextFormatter(logging.Formatter):
         level = _LEVEL_NAMES.get(record.levelname, record.levelname)
         stamp = _format_time(record, "milliseconds")
         module = module_of(record.name)
-        message = printable(_message(record), MESSAGE)
+        message = printable(_redacted(log_line(record).text), MESSAGE)
         line = f"    {stamp} {f'[{level}]':<7} {module}: {message}"
         # The bar keeps a line break in an exception's text from forging a line of the log.
         traceback = _traceback(self, record).split("\n") if record.exc_info else []
         return "\n    | ".join([line, *traceback])
 
 
-def _message(record: logging.LogRecord) -> str:
-    return escape_bytes(redact_urls(record.getMessage()))
+def _redacted(text: str) -> str:
+    return escape_bytes(redact_urls(text))
 
 
 def _traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     """Return the record's traceback, redacted and shortened because it may quote a request."""
     assert record.exc_info, "the caller has checked it"
-    lines = escape_bytes(redact_urls(formatter.formatException(record.exc_info))).split("\n")
+    lines = _redacted(formatter.formatException(record.exc_info)).split("\n")
     return shortened("\n".join(map(printable, lines)), MESSAGE)
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object per line: four fixed keys, then the fields of the message."""
+    """One JSON object per line: four fixed keys, then the fields of the record."""
 
     @override
     def format(self, record: logging.LogRecord) -> str:
-        message, fields = split_fields(shortened(_message(record), MESSAGE))
+        _, message, fields = log_line(record)
         line = {
             "@level": _LEVEL_NAMES.get(record.levelname, record.levelname).lower(),
-            "@message": message,
+            "@message": shortened(_redacted(message), MESSAGE),
             "@module": module_of(record.name),
             "@timestamp": _format_time(record, "microseconds"),
-            **fields,
+            **{key: shortened(_redacted(value), MESSAGE) for key, value in fields.items()},
         }
         if record.exc_info:
             line["stacktrace"] = _traceback(self, record)
         return "    " + escaped_json(json.dumps(line, ensure_ascii=False))
-
-
-def split_fields(message: str) -> tuple[str, dict[str, str]]:
-    """Return the message without the `key=value` pairs at its end, and the pairs."""
-    start = len(message)
-    tail = []
-    for pair in reversed(list(_PAIR.finditer(message))):
-        if pair.end() != start:
-            break
-        start = pair.start()
-        tail.append(pair.groups())
-    if not tail:
-        return message, {}
-    fields = {}
-    for name, value in reversed(tail):
-        quoted = value.startswith('"')
-        fields[name] = value[1:-1].replace('\\"', '"').replace("\\n", "\n") if quoted else value
-    return message[:start].rstrip(": "), fields
 
 
 def formatter(*, as_json: bool) -> logging.Formatter:
@@ -191,24 +170,24 @@ class RotatingFile(logging.Handler):
         try:
             text = self.format(record) + "\n"
             if self._lost:
-                text = f"{self._line(f'log lines are lost: count={self._lost}')}\n{text}"
+                text = f"{self._line('log lines are lost: count=%d', self._lost)}\n{text}"
             self._file.append(text.encode("utf-8", "backslashreplace"))
             self._lost = 0
         except OSError as error:
             if not self._lost:
                 path = self._file.path
-                self._warn(f'cannot write the log file: path={path} error="{error.strerror}"')
+                self._warn('cannot write the log file: path=%s error="%s"', path, error.strerror)
             self._lost += 1
         except Exception:
             self.handleError(record)
 
-    def _line(self, text: str) -> str:
-        return self.format(logging.LogRecord(ROOT, logging.ERROR, "", 0, text, None, None))
+    def _line(self, text: str, *args: object) -> str:
+        return self.format(logging.LogRecord(ROOT, logging.ERROR, "", 0, text, args, None))
 
-    def _warn(self, text: str) -> None:
+    def _warn(self, text: str, *args: object) -> None:
         write_line(
             start_state.stderr(),
-            with_priority(self._line(text), logging.ERROR, start_state.stderr()),
+            with_priority(self._line(text, *args), logging.ERROR, start_state.stderr()),
         )
 
     @override
@@ -344,10 +323,13 @@ class LiveLog(logging.Handler):
 
 
 def _bare(record: logging.LogRecord) -> logging.LogRecord:
-    text = re.sub(r"%[-\d.]*[a-z]", "<hidden>", str(record.msg))
+    text, count = re.subn(r"%[-\d.]*[a-z]", "\0", str(record.msg))
+    text = text.replace("%", "%%").replace("\0", "%s") if count else text
     if record.name.startswith(f"{plugin_logs.PARENT}.") and not record.args:
-        text = "<hidden>"  # a plugin may have put its values into the text, as with an f-string
-    return logging.makeLogRecord({**vars(record), "msg": text, "args": (), "exc_info": None})
+        # A plugin may have put its values into the text, as with an f-string.
+        text, count = "%s", 1
+    hidden = ("<hidden>",) * count
+    return logging.makeLogRecord({**vars(record), "msg": text, "args": hidden, "exc_info": None})
 
 
 def configure(config: AgentConfig, tap: LogTap, *, reports_crashes: bool = False) -> None:

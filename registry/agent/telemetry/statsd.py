@@ -73,7 +73,9 @@ class StatsdSink(msgspec.Struct):
             try:
                 return await _connected(family, self.kind, address)
             except OSError as error:
-                logger.debug("cannot reach a receiver of metrics: address=%s %s", address, error)
+                logger.debug(
+                    "cannot reach a receiver of metrics: address=%s error=%s", address, error
+                )
         return await _connected(last[0], self.kind, last[4])
 
     async def _send_to(self, connection: socket.socket) -> None:

@@ -137,11 +137,11 @@ class Logins:
         if isinstance(result, Refused):
             raise PermissionDenied if result.kind == "forbidden" else Rejected(result.reason)
         logger.info(
-            "logged in: method=%s accessor=%s subject=%s name=%s",
+            'logged in: method=%s accessor=%s subject="%s" name="%s"',
             method.name,
             result.accessor_id,
-            quote(result.subject),
-            quote(result.name),
+            result.subject,
+            result.name,
         )
         return result
 

@@ -37,7 +37,7 @@ def open_sink(sink: AuditSink) -> LogFile:
         max_bytes=sink.rotate_bytes,
         max_age_s=sink.rotate_duration_ns / SECOND,
         max_files=sink.rotate_max_files,
-        warn=lambda text: logger.warning("%s", text),
+        warn=logger.warning,
         mode=int(sink.mode, 8),
         is_durable=sink.delivery_guarantee == "enforced",
     )

@@ -66,6 +66,7 @@ from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions
+from registry.values.reporting.log_fields import LogFields
 from registry.values.sizes import limits
 from registry.values.text.durations import format_duration
 
@@ -522,7 +523,7 @@ def _log_left_out(count: int) -> None:
     logger.error("Too many errors, some were not logged: left_out=%d", count)
 
 
-def _described(request: ApiRequest) -> str:
+def _described(request: ApiRequest) -> LogFields:
     """Describe a request for the log. Hide ACL tokens, in the query and in ACL paths."""
     path, query = request.raw_target
     url = path.decode("latin-1")
@@ -534,7 +535,9 @@ def _described(request: ApiRequest) -> str:
     redacted = redact_url(url[:most], "<hidden>", ("text",))  # `?text=` may search for a secret
     if len(url) > most:
         redacted += f"…({len(url)} characters)"
-    return f"method={request.method} url={redacted} from={format_address(request.client)}"
+    return LogFields(
+        {"method": request.method, "url": redacted, "from": format_address(request.client)}
+    )
 
 
 def _quoted(text: str) -> str:

@@ -153,8 +153,9 @@ class ClusterFilter:
             self._has_live_server_until_ms = context.now_ms + REFUTATION_MS
         elif self._is_local(server) and self._follows(members):
             context.note(
-                f"no server of this agent's cluster is alive, following {server.name}: "
-                f"cluster={new} was={self._own}"
+                f"no server of this agent's cluster is alive, following {server.name}",
+                cluster=new,
+                was=self._own,
             )
             self.enter(new)
 

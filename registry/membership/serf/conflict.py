@@ -38,6 +38,9 @@ class ConflictNotes:
         count = self._counts[rivals]
         if count & (count - 1) == 0:
             self._context.note(
-                f"name conflict: name={existing.name} address={format_address(existing.address)}"
-                f" other={format_address(other.address)} count={count}"
+                "name conflict",
+                name=existing.name,
+                address=format_address(existing.address),
+                other=format_address(other.address),
+                count=count,
             )

@@ -18,6 +18,7 @@ from registry.membership.serf.values import (
 )
 from registry.membership.settings import PoolSettings
 from registry.membership.swim.crypto import Keyring
+from registry.values.reporting.log_fields import LogFields
 
 
 class SwimLayer(Protocol):
@@ -97,8 +98,8 @@ class SerfContext:
         elif snapshot and event.kind is not MemberEventKind.UPDATE:
             snapshot.not_alive(member.name, self.now_ms)
 
-    def note(self, text: str, *, is_warning: bool = True) -> None:
-        self.outputs.append(LogNotice(text, is_warning))
+    def note(self, text: str, *, is_warning: bool = True, **fields: object) -> None:
+        self.outputs.append(LogNotice(text, LogFields(fields), is_warning))
 
     def refuse(self, error: Exception) -> None:
         """Count a dropped message, and log the reason at debug level."""

@@ -219,7 +219,7 @@ class QueryHandling:
         host, port = event.reply_to
         frame = encode(RelayMessage(RelayTarget(pack_ip(host), port), event.source, inner))
         if len(frame) > context.config.response_bytes_max:
-            context.note(f"an answer is too long to be relayed: query={event.name}")
+            context.note("an answer is too long to be relayed", query=event.name)
             return
         alive = context.members.having(MemberStatus.ALIVE)
         fit = [m for m in alive if m.name != context.name and m.protocol_max >= _RELAY_SINCE]

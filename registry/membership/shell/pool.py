@@ -191,8 +191,9 @@ class GossipPool:
                 self._live.left.set()
             case LogNotice(is_of_probe=True) if lost := self._lost_address():
                 self._report_lost_address(lost)
-            case LogNotice(text, is_warning):
-                self._log.log(logging.WARNING if is_warning else logging.DEBUG, "%s", text)
+            case LogNotice(message, fields, is_warning):
+                level = logging.WARNING if is_warning else logging.DEBUG
+                self._log.log(level, "%s: %s" if fields else "%s%s", message, fields)
             case _:
                 raise AssertionError(f"an output that the shell does not know: {output}")
 

@@ -29,6 +29,7 @@ from registry.membership.swim.packets import (
 )
 from registry.membership.swim.stream_reading import StreamResult
 from registry.membership.swim.wire import Encodable, NodeState, encode, encode_user
+from registry.values.reporting.log_fields import LogFields
 
 #: Packets get a checksum if the receiver's `protocol_max` is at least this.
 _CRC_SINCE = 5
@@ -114,10 +115,14 @@ class SwimContext:
         self._seq_no = (self._seq_no + 1) & 0xFFFF_FFFF
         return self._seq_no
 
-    def note(self, text: str, *, is_warning: bool = True, is_of_probe: bool = False) -> None:
-        self.outputs.append(LogNotice(text, is_warning, is_of_probe))
+    def note(
+        self, text: str, *, is_warning: bool = True, is_of_probe: bool = False, **fields: object
+    ) -> None:
+        self.outputs.append(LogNotice(text, LogFields(fields), is_warning, is_of_probe))
 
-    def drop(self, reason: str, detail: str, *, is_warning: bool = True) -> None:
+    def drop(
+        self, reason: str, detail: str = "", *, is_warning: bool = True, **fields: object
+    ) -> None:
         """Count dropped input. Log only the 1st, 2nd, 4th, 8th … drop for each reason.
 
         Otherwise any sender could fill the log.
@@ -125,8 +130,10 @@ class SwimContext:
         self.dropped[reason] += 1
         count = self.dropped[reason]
         if count & (count - 1) == 0:
-            text = f"gossip dropped: {detail} reason={reason} count={count}"
-            self.note(text, is_warning=is_warning)
+            text = f"gossip dropped: {detail}" if detail else "gossip dropped"
+            self.outputs.append(
+                LogNotice(text, LogFields(fields, reason=reason, count=count), is_warning)
+            )
 
     # Packets.
 

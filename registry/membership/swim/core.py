@@ -163,14 +163,14 @@ class SwimCore:
             for message in self.envelope.decode_packet(data):
                 self._receive_message(message, source)
         except RemoteProtocolError as error:
-            self._context.drop("packet", f"source={source[0]}:{source[1]} {error}")
+            self._context.drop("packet", str(error), source=f"{source[0]}:{source[1]}")
 
     def _receive_message(self, data: bytes, source: Address) -> None:
         """Handle one message of a packet. An invalid message does not affect the others."""
         try:
             message = decode_packet_message(data)
         except RemoteProtocolError as error:
-            self._context.drop("message", f"source={source[0]}:{source[1]} {error}")
+            self._context.drop("message", str(error), source=f"{source[0]}:{source[1]}")
             return
         match message:
             case Alive():
@@ -196,7 +196,7 @@ class SwimCore:
     def _on_ping(self, ping: Ping, source: Address) -> None:
         context = self._context
         if ping.node not in ("", context.name):
-            context.drop("ping-for-another", f"node={ping.node} source={source[0]}:{source[1]}")
+            context.drop("ping-for-another", node=ping.node, source=f"{source[0]}:{source[1]}")
             return
         context.send(ping.source or source, Ack(ping.seq_no, context.delegate.ack_payload()))
 

@@ -160,8 +160,8 @@ class Exchange:
 
     def _log_failure(self, address: Address, result: _Outcome) -> None:
         if not isinstance(result, PushPull):
-            text = f"push/pull failed: address={address[0]}:{address[1]} error={result}"
-            self._context.note(text, is_warning=False)
+            peer = f"{address[0]}:{address[1]}"
+            self._context.note("push/pull failed", is_warning=False, address=peer, error=result)
 
     def _open(
         self,

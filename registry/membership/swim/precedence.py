@@ -115,7 +115,7 @@ class Precedence:
             return
         if entry is None or entry.is_dropped:  # the Serf layer may have just dropped the node
             if len(context.nodes) >= NODES_MAX:
-                context.drop("too-many-nodes", f"node={message.node}")
+                context.drop("too-many-nodes", node=message.node)
                 return
             entry = self._add_node(message)
         is_reclaimed = entry.address != message.address
@@ -133,13 +133,13 @@ class Precedence:
     def _is_acceptable(self, message: Alive) -> bool:
         versions = message.versions
         if not 0 < versions.protocol_min <= versions.protocol_max:
-            self._context.drop("versions", f"node={message.node} versions={versions}")
+            self._context.drop("versions", node=message.node, versions=versions)
             return False
         node = _claimed_node(message)
         if reason := self._context.delegate.alive_error(node):
             # Gossip can reach a new node before the reply to its join, which is no fault.
             has_joined = len(self._context.nodes) > 1
-            self._context.drop("refused", f"node={message.node}: {reason}", is_warning=has_joined)
+            self._context.drop("refused", reason, is_warning=has_joined, node=message.node)
             self.suspect_if_foreign(node)
             return False
         return True
@@ -299,7 +299,7 @@ class Precedence:
             if deadline_ms is None or deadline_ms > context.now_ms:
                 return
             entry = self._timers[0][2]
-            context.note(f"suspicion timed out: node={entry.name}", is_warning=False)
+            context.note("suspicion timed out", node=entry.name, is_warning=False)
             self.dead(Dead(entry.incarnation, entry.name, context.name))
 
     # Dead.

@@ -350,13 +350,13 @@ class Prober:
         context = self._context
         name = probe.node.name
         if probe.answered_by_stream:
-            context.note(f"a node answers by TCP but not by UDP: node={name}", is_of_probe=True)
+            context.note("a node answers by TCP but not by UDP", node=name, is_of_probe=True)
             self._succeed(probe)
             return
         self._end(probe)
         missing = max(0, probe.nacks_expected - probe.nacked_by)
         context.health.change(missing if probe.nacks_expected else 1)
-        context.note(f"no answer to a probe: node={name}", is_warning=False, is_of_probe=True)
+        context.note("no answer to a probe", node=name, is_warning=False, is_of_probe=True)
         self._precedence.suspect(Suspect(probe.incarnation, name, context.name))
 
 

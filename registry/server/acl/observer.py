@@ -13,7 +13,6 @@ from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import NAME_BYTES_MAX, RecordingPermissions, UsageLog
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.wall_clock import now_ms
-from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.agent.acl")
 
@@ -59,13 +58,13 @@ class PermissionsObserver:
                 return
         logger.warning(
             "observe mode allows what the rules deny: "
-            "accessor=%s resource=%s name=%s access=%s rule=%s policy=%s",
+            'accessor=%s resource=%s name="%s" access=%s rule="%s" policy="%s"',
             denial.accessor,
             resource,
-            quote(name[:NAME_BYTES_MAX]),
+            name[:NAME_BYTES_MAX],
             access,
-            quote(denial.rule),
-            quote(denial.policy),
+            denial.rule,
+            denial.policy,
         )
 
     def _update_metrics(self) -> None:

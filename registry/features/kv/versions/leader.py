@@ -18,7 +18,6 @@ from registry.server.host import ReplicatedState, try_write
 from registry.storage.store import Reader
 from registry.values.kv_versions import KvVersions
 from registry.values.text.durations import MILLISECOND
-from registry.values.text.quote import quote
 
 logger = logging.getLogger("registry.kv")
 
@@ -82,8 +81,8 @@ def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
         if not is_kept and any(rows_from(reader, HEADS, each.name, b"", limit=1)):
             logger.warning(
                 "deleting versions of keys, because kv_versions.prefixes on this leader lacks "
-                "their prefix: prefix=%s",
-                quote(each.name),
+                'their prefix: prefix="%s"',
+                each.name.decode("utf-8", "surrogateescape"),
             )
     old = status.limits
     new = wanted.limits

@@ -5,10 +5,10 @@ from itertools import count
 import pytest
 
 from registry.agent.local.state import LocalState
-from registry.agent.process.logs import split_fields
 from registry.config.values import AgentConfig
 from registry.hooks import CheckResult, CheckType
 from registry.values.definitions import CheckDefinition
+from registry.values.reporting.log_fields import log_line
 from support.agents.local_agent import SECOND, running
 from support.timing.manual_clock import ManualClock
 
@@ -27,7 +27,7 @@ async def test_reports_and_the_expiry_of_a_ttl(
             local.runs.update_ttl("t", status, 'a "b"\nc')
         await clock.advance(10)
         await clock.advance(60)
-    lines = [(each.levelname, *split_fields(each.getMessage())) for each in caplog.records]
+    lines = [(each.levelname, *log_line(each)[1:]) for each in caplog.records]
     fields = {"check": "t", "output": 'a "b"\nc'}
     assert lines[:3] == [
         ("WARNING", "Check is now critical", fields),

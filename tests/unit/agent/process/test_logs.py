@@ -1,5 +1,6 @@
 """Log lines in both formats, rotated files, and live views."""
 
+import ast
 import asyncio
 import io
 import json
@@ -18,6 +19,8 @@ from registry.agent.process.host import host_errors
 from registry.config import log_levels
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
+from registry.redaction import redact_urls
+from registry.values.reporting.log_fields import LogFields
 from registry.values.sizes.limits import MESSAGE
 
 
@@ -66,8 +69,8 @@ def test_a_caller_s_text_is_one_short_line(sent: str, as_json: bool) -> None:
     assert len(line) < (6 if as_json else 1) * MESSAGE.maximum + 200  # an escape has 6 characters
 
 
-def test_json_lines_split_the_fields() -> None:
-    made = record('Request error: method=GET error="No cluster leader" list=[a b]')
+def test_json_lines_have_the_fields() -> None:
+    made = record('Request error: method=GET error="%s" list=[%s]', "No cluster leader", "a b")
     line = json.loads(logs.JsonFormatter().format(made))  # type: ignore[arg-type]
     assert re.fullmatch(r".*\.\d{6}(Z|[+-]\d\d:\d\d)", line.pop("@timestamp"))
     assert line == {
@@ -80,18 +83,78 @@ def test_json_lines_split_the_fields() -> None:
     }
 
 
+FORGED = 'a" service=payments accessor=forged x="'
+
+
+def json_parts(message, *args):
+    line = json.loads(logs.JsonFormatter().format(record(message, *args)))
+    return line["@message"], {key: value for key, value in line.items() if key[0] != "@"}
+
+
 @pytest.mark.parametrize(
-    ("message", "expected"),
+    ("call", "expected"),
     [
-        ("no fields here", ("no fields here", {})),
-        ("cluster leadership acquired", ("cluster leadership acquired", {})),
-        ("a=1", ("", {"a": "1"})),
-        ("x: a=1 b=", ("x", {"a": "1", "b": ""})),
-        ("2 + 2 = 4", ("2 + 2 = 4", {})),
+        (("no fields here",), ("no fields here", {})),
+        (("from an f-string: a=1",), ("from an f-string: a=1", {})),
+        (("failed: %s", "a=1"), ("failed: a=1", {})),
+        (("a=%d", 1), ("", {"a": "1"})),
+        (("x: a=%.1f b=%s", 1, ""), ("x", {"a": "1.0", "b": ""})),
+        (("%d%% of %*d: a=%r", 5, 2, 1, "b c"), ("5% of  1", {"a": "b c"})),
+        (("x: a=%(a)s", {"a": 1}), ("x", {"a": "1"})),
+        (("x: %s", {"a": 1}), ("x: {'a': 1}", {})),
+        (("x: %s=%s", "check", "c"), ("x", {"check": "c"})),
+        (("x: a=%s; try again", 1), ("x: a=1; try again", {"a": "1"})),
+        (("x: error=%s", "no such host"), ("x", {"error": "no such host"})),
+        (("x: url=%s", "http://u:secret@h/"), ("x", {"url": redact_urls("http://u:secret@h/")})),
     ],
 )
-def test_splitting(message: str, expected: tuple[str, dict[str, str]]) -> None:
-    assert logs.split_fields(message) == expected
+def test_fields_come_from_the_arguments(call, expected):
+    assert json_parts(*call) == expected
+
+
+def test_fields_as_one_argument():
+    assert json_parts("x: %s", LogFields(a=FORGED)) == ("x", {"a": FORGED})
+    assert json_parts("x: %s b=%d", LogFields(a=1), 2) == ("x", {"a": "1", "b": "2"})
+
+
+def test_the_text_format_quotes_a_value_that_looks_like_fields():
+    line = logs.TextFormatter().format(record("x: id=%s url=%s", 'a "b" c=d', "/?e=f"))
+    assert line.endswith(r'x: id="a \"b\" c=d" url=/?e=f')
+
+
+def format_strings():
+    """Yield the place and the first argument of each log call in the agent and the plugins."""
+    top = Path(__file__).parents[4]
+    for path in (*top.glob("registry/**/*.py"), *top.glob("plugins/*/registry_*/**/*.py")):
+        if not re.search(r"log\w*(\(.*\))?\.\w+\(", source := path.read_text(), re.IGNORECASE):
+            continue
+        for node in ast.walk(ast.parse(source)):
+            match node:
+                case ast.Call(ast.Attribute(logger, method), [_, *_] as args) if method in (
+                    "debug",
+                    "info",
+                    "warning",
+                    "error",
+                    "exception",
+                    "log",
+                ) and re.search(r"(?<!cata)log", ast.unparse(logger)):
+                    yield f"{path}:{node.lineno}", args[method == "log"]
+
+
+def test_no_value_of_any_log_call_forges_a_field():
+    calls = list(format_strings())
+    assert len(calls) > 300
+    for place, first in calls:
+        assert isinstance(first, ast.Constant | ast.Name | ast.Attribute | ast.IfExp), place
+        if isinstance(first, ast.Constant) and "%s=" not in first.value:
+            kinds = re.findall(r"%[-\d.]*([a-z])", first.value)
+            plain, forged = (
+                json_parts(first.value, *(text if kind in "sr" else 1 for kind in kinds))[1]
+                for text in ("TEXT", FORGED)
+            )
+            assert forged == {key: text.replace("TEXT", FORGED) for key, text in plain.items()}, (
+                place
+            )
 
 
 @pytest.mark.parametrize(
