@@ -133,6 +133,8 @@ constraints: $(ENVIRONMENT)  ## pin new dependencies, with uv; ARGS=--upgrade ta
 	@[ -n "$(UV)" ] || { echo "This needs uv, which resolves for all platforms: pipx install uv" >&2; exit 1; }
 	"$(UV)" pip compile --quiet --universal --python-version $(PYTHON_VERSION) --all-extras --no-header --no-annotate \
 		--output-file constraints.txt $(ARGS) pyproject.toml $(PLUGINS)
+	"$(UV)" pip compile --quiet --universal --python-version $(PYTHON_VERSION) --no-header --no-annotate \
+		--output-file tests/clients/fuzzer/requirements.txt $(ARGS) tests/clients/fuzzer/requirements.in
 	$(INSTALL) packaging
 	PYTHONPATH=tests $(BIN)/python -m tools.releases.requirements
 
@@ -159,7 +161,7 @@ UI_READY := registry/ui/node_modules/.package-lock.json
 NO_NODE := there is no Node.js 26 or newer with npm
 HAS_NODE = command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'
 
-$(UI_READY): registry/ui/package.json registry/ui/package-lock.json
+$(UI_READY): registry/ui/package.json registry/ui/schema/package.json registry/ui/package-lock.json
 	@$(HAS_NODE) || { echo "$(NO_NODE), which builds the web UI" >&2; exit 1; }
 	cd registry/ui && npm ci
 
@@ -200,4 +202,4 @@ screenshots: $(VENV)/.test  ## pictures of every page in build/screenshots, and 
 	cp build/screenshots/rollout-light.png examples/ui/application.png
 
 clean:
-	rm -rf $(VENV) registry/ui/node_modules build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache
+	rm -rf $(VENV) registry/ui/node_modules registry/ui/schema/node_modules build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache

@@ -5,7 +5,7 @@ go 1.27
 require (
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/common v0.75.0
-	github.com/prometheus/prometheus v0.317.0
+	github.com/prometheus/prometheus v0.317.1
 	go.yaml.in/yaml/v2 v2.4.5
 )
 

@@ -1,4 +1,4 @@
-"""Installs the programs in `tests/clients` that pip cannot install.
+"""Installs the programs in `tests/clients` that the tests' own environment cannot hold.
 
 They are installed once, with the usual tools of their registries, into `clients/` of the virtual
 environment. If a tool or the network is missing, their tests are skipped with the reason.
@@ -24,9 +24,10 @@ INSTALL_SECONDS = 900
 GO_FLAGS = ("-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")
 #: Error of an old Go version for a module that needs a newer one.
 TOO_OLD = re.compile(r"requires go >=|invalid go version")
-#: Errors of npm, go and Maven if they cannot reach their registries.
+#: Errors of npm, go, Maven and pip if they cannot reach their registries.
 NO_NETWORK = re.compile(
     r"dial tcp|i/o timeout|GOPROXY|ECONN|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|Could not transfer artifact"
+    r"|NewConnectionError"
 )
 #: Short builds spend much of their CPU time on Java's optimizer and on Go's garbage collector.
 _VARIABLES = {
