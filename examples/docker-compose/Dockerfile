@@ -11,7 +11,7 @@ RUN { apt-get update && apt-get install --yes --no-install-recommends binutils; 
 COPY . /src
 RUN rm -r /src/plugins/registry-agent-client \
     && pip install --no-cache-dir --prefix=/install --constraint /src/constraints.txt \
-        '/src[grpc]' /src/plugins/*/ \
+        /src /src/plugins/*/ \
     && install -m 755 /src/examples/docker-compose/docker-entrypoint.sh /install/bin/
 
 # Debug symbols are a quarter of what pip has installed.

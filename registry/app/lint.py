@@ -192,7 +192,7 @@ def _target(check: CheckDefinition) -> Iterator[_Mistake]:
             yield from _url(key, check.http)
         case "tcp":
             yield from _host_and_port(key, check.tcp)
-        case "grpc" if not check.grpc.startswith(("unix:", "dns:")):
+        case "grpc":
             yield from _host_and_port(key, check.grpc.partition("/")[0])
         case "udp" | "h2ping":
             yield from _host_and_port(key, str(check.plugin_settings[key]))

@@ -14,8 +14,6 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 _AGENT = "registry-agent"
-#: The agent uses the packages of this extra whenever they are installed.
-_OPTIONAL = "grpc"
 
 
 class _Package(Distribution):
@@ -46,18 +44,17 @@ def unmet_requirements(packages: frozenset[str]) -> list[str]:
     Other packages of the same environment do not count, because the agent does not use them.
     """
     unmet: set[str] = set()
-    waiting = [(_AGENT, ""), (_AGENT, _OPTIONAL), *((name, "") for name in packages)]
+    waiting = [(name, "") for name in (_AGENT, *packages)]
     seen = set(waiting)
     find = cache(_installed)
     while waiting:
-        name, extra = asked = waiting.pop()
+        name, extra = waiting.pop()
         if (package := find(name)) is None:  # the agent runs from its sources
             continue
         for needed in _requirements(package, [extra]):
             name = canonicalize_name(needed.name)
             if (found := find(name)) is None:
-                if asked != (_AGENT, _OPTIONAL):
-                    unmet.add(f"{_needs(package, needed)}, which is not installed; install it")
+                unmet.add(f"{_needs(package, needed)}, which is not installed; install it")
             elif not _allows(needed, found):
                 unmet.add(f"{_needs(package, needed)}, but {_conflict(needed, found)}")
             else:

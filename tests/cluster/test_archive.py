@@ -222,7 +222,7 @@ def test_the_agent_starts_as_fast_as_one_from_pip(archive: Path, tmp_path: Path)
     subprocess.run([python, "-m", "venv", venv], check=True)
     wheels = build_wheels(tmp_path)
     del wheels[REPOSITORY / "plugins/registry-agent-client"]
-    packages = (f"{wheels.pop(REPOSITORY)}[grpc]", archive.parents[1] / "registry-guard")
+    packages = (wheels.pop(REPOSITORY), archive.parents[1] / "registry-guard")
     install = [venv / "bin/pip", "install", "-qc", REPOSITORY / "constraints.txt"]
     subprocess.run([*install, *packages, *wheels.values()], check=True)
     times: dict[Path, list[float]] = {build: [], venv: []}

@@ -80,7 +80,7 @@ def test_all_commands_can_be_pasted() -> None:
     [
         ("make run  # the demo", "echo 'a # b'"),
         ("curl host/a?raw", "curl 'host/a?raw'; echo $?"),
-        ("pip install .[grpc]", "[ -d a ] && pip install '.[grpc]'"),
+        ("pip install .[demo]", "[ -d a ] && pip install '.[demo]'"),
         ("run -env=DB_*", "cat data/*.pid"),
         ("[ a == b ]", "[ a = b ]"),
         ('echo "$image:latest"', 'echo "${image}:latest"'),

@@ -69,14 +69,13 @@ def test_extras_and_markers_decide_what_is_needed(site: Path) -> None:
     unused = ('a; extra == "x"', 'b; python_version < "3"', "no valid requirement")
     install(site, "team", "1", "My.Lib[x]>=1", 'c; python_version >= "3"', *unused)
     install(site, "my_lib", "2rc1", 'd; extra == "x"', 'e; extra == "y"', "team")
-    install(site, "bystander", "1", "f", 'grpcio<1.1; extra == "x"')
-    install(site, "grpcio", "1.0")
+    install(site, "bystander", "1", "f", 'h2<1.1; extra == "x"')
+    install(site, "h2", "1.0")
     status, output = run(site, "plugins check")
     assert status == 1
-    too_old = "needs grpcio, but grpcio 1.0 is installed, and bystander needs grpcio<1.1"
-    lines = re.sub(r"grpcio>=[\d.]+", "grpcio", output).splitlines()
+    too_old = "needs h2, but h2 1.0 is installed, and bystander needs h2<1.1"
+    lines = re.sub(r"h2>=[\d.]+", "h2", output).splitlines()
     assert [line.partition(";")[0] for line in lines if " needs " in line] == [
-        f"grpcio-health-checking {too_old}",
         "my_lib needs d, which is not installed",
         f"registry-agent {too_old}",
         "team needs c, which is not installed",

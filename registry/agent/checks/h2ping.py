@@ -11,17 +11,15 @@ from registry.hooks import CheckResult
 from registry.runtime.tasks import import_in_thread
 from registry.values.catalog import CRITICAL, PASSING
 
-_PAYLOAD = b"registry"
-#: Most bytes read before the acknowledgement. Without a limit, our replies could fill the memory.
-_BYTES_MAX = 32 * 1024
-
 
 class H2PingRunner(BoundRunner):
     """Connects, sends a PING and waits for its acknowledgement."""
 
     async def run(self) -> CheckResult:
         with own_time():
-            await import_in_thread("h2.connection")
+            await import_in_thread("registry.agent.outbound.http2")
+        from registry.agent.outbound import http2
+
         address = str(self.definition.plugin_settings["h2ping"])
         tls = self.definition.h2ping_use_tls
         reader = asyncio.StreamReader()
@@ -32,7 +30,7 @@ class H2PingRunner(BoundRunner):
             text = dial_text(address, error)
             return CheckResult(CRITICAL, f"Failed to dial to {address}: {text}")
         try:
-            await _ping(reader, writer)
+            await http2.ping(reader, writer)
         except (OSError, ValueError) as error:
             return CheckResult(CRITICAL, f"HTTP2 ping failed: {error}")
         finally:
@@ -41,35 +39,6 @@ class H2PingRunner(BoundRunner):
 
     def timed_out(self, timeout_ns: int) -> CheckResult:
         return CheckResult(CRITICAL, "HTTP2 ping failed: context deadline exceeded")
-
-
-async def _ping(reader: asyncio.StreamReader, writer: asyncio.Transport) -> None:
-    """Send a ping, and read until the server acknowledges it. Raises `OSError` or `ValueError`."""
-    from h2.connection import H2Connection
-    from h2.events import ConnectionTerminated, PingAckReceived
-    from h2.exceptions import ProtocolError
-
-    connection = H2Connection()
-    connection.initiate_connection()
-    connection.ping(_PAYLOAD)
-    writer.write(connection.data_to_send())
-    read_bytes = 0
-    while data := await reader.read(4096):
-        # The length of a first frame begins with 0. h2 would take "HTTP/1.1" for a long frame.
-        if not read_bytes and data[0]:
-            raise ValueError("the server does not speak HTTP/2")
-        if (read_bytes := read_bytes + len(data)) > _BYTES_MAX:
-            raise ValueError("the server sends frames, but no acknowledgement")
-        try:
-            events = connection.receive_data(data)
-        except ProtocolError as error:
-            raise ValueError(f"the server does not speak HTTP/2: {error}") from error
-        writer.write(connection.data_to_send())
-        if any(isinstance(it, PingAckReceived) and it.ping_data == _PAYLOAD for it in events):
-            return
-        if any(isinstance(it, ConnectionTerminated) for it in events):
-            break
-    raise ValueError("the server closed the connection")
 
 
 CHECK_TYPE = check_types.H2PING.run_by(H2PingRunner, type_name="h2ping")

@@ -9,14 +9,13 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import chain, zip_longest
-from pathlib import Path
 
 import msgspec
 
 from registry.agent.outbound.check_tls import accept_dated_servers, load_system_authorities
 from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.overload import own_time, raise_if_exhausted, raise_if_out_of_files
-from registry.config.tls import authority_files, issued_file, load_authorities
+from registry.config.tls import issued_file, load_authorities
 from registry.config.values import AgentConfig
 from registry.errors import Overloaded
 from registry.runtime.network_defaults import load_certificate, new_context, trusting_context
@@ -37,21 +36,9 @@ class ClientTls(msgspec.Struct, frozen=True):
     key_file: str = ""
     is_issued: bool = False  # from `auto_encrypt`, so `cert_file` may not exist yet
 
-    def _has_certificate(self) -> bool:
-        return bool(self.cert_file) and (not self.is_issued or os.path.exists(self.cert_file))
-
     def load_certificate(self, context: ssl.SSLContext) -> None:
-        if self._has_certificate():
+        if self.cert_file and (not self.is_issued or os.path.exists(self.cert_file)):
             load_certificate(context, self.cert_file, self.key_file)
-
-    def read(self) -> tuple[bytes | None, bytes | None, bytes | None]:
-        """Return the authorities, the key and the certificate in PEM. Blocks; raises `OSError`."""
-        files = authority_files(self.ca_file) + authority_files(self.ca_path)
-        authorities = b"\n".join(map(Path.read_bytes, files)) or None
-        if not self._has_certificate():
-            return authorities, None, None
-        key = Path(self.key_file or self.cert_file).read_bytes()
-        return authorities, key, Path(self.cert_file).read_bytes()
 
 
 def client_tls(config: AgentConfig) -> ClientTls | None:

@@ -124,7 +124,7 @@ class _Prober:
         local = self._agent.local
         try:
             check = self._check_of(job)
-        except ValueError as error:  # such as a missing grpcio
+        except ValueError as error:
             self._unsent[number] = Result("refused", str(error)[:OUTPUT_MAX])
             return
         share = max(1, open_files.outgoing_max("checks") // OWNER_PARTS)

@@ -109,7 +109,7 @@ def _install_packages(root: Path, requirements: Sequence[str]) -> None:
         wheels = build_wheels(Path(directory))
         agent = wheels.pop(REPOSITORY)
         del wheels[REPOSITORY / "plugins/registry-agent-client"]
-        _run(*install, "--only-binary=:all:", f"{agent}[grpc]", *wheels.values())
+        _run(*install, "--only-binary=:all:", agent, *wheels.values())
     add_packages(root, requirements)
 
 

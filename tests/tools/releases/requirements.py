@@ -55,16 +55,10 @@ def installed(dependencies: Iterable[str]) -> Iterator[str]:
     return (f"{name}=={version}" for name, version in sorted(found.items()))
 
 
-def of_registry() -> list[str]:
-    """Return the requirements of the registry with its extra `grpc`."""
-    project = _project(REPOSITORY / "pyproject.toml")
-    return [*project["dependencies"], *project["optional-dependencies"]["grpc"]]
-
-
 def of_image() -> list[str]:
     """Return the requirements of the registry and of our plugins."""
-    plugins = map(_project, REPOSITORY.glob("plugins/*/pyproject.toml"))
-    return of_registry() + [each for plugin in plugins for each in plugin["dependencies"]]
+    projects = map(_project, PROJECTS[:-1])
+    return [needed for project in projects for needed in project["dependencies"]]
 
 
 def of_extras() -> list[str]:

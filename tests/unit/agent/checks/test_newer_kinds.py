@@ -138,7 +138,7 @@ async def test_h2ping(certificate: tuple[ssl.SSLContext, str]) -> None:
     [
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak HTTP/2"),
         (SettingsFrame().serialize() + GoAwayFrame().serialize(), "closed the connection"),
-        (PingFrame().serialize() * 2500, "no acknowledgement"),
+        (PingFrame().serialize() * 2500, "no response"),
         (b"", "closed the connection"),
     ],
     ids=["HTTP/1.1", "GOAWAY", "a flood", "nothing"],

@@ -1,4 +1,4 @@
-"""HTTP, TCP and gRPC checks against real servers on the loopback."""
+"""HTTP and TCP checks against real servers on the loopback."""
 
 import asyncio
 import html
@@ -6,20 +6,16 @@ import json
 import time
 import timeit
 from collections.abc import AsyncIterator
-from concurrent import futures
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import quote_plus
 
-import grpc
 import pytest
 
-from registry.agent.checks import grpc as grpc_check
 from registry.agent.checks import http, tcp
 from registry.agent.checks.echoes import hide_secrets
 from registry.agent.outbound.dialer import ClientTls, Dialer
-from registry.agent.outbound.networks import AllowedNetworks
 from registry.agent.outbound.output import SearchedTail
 from registry.hooks import CheckResult
 from registry.values.definitions import CheckDefinition
@@ -452,114 +448,3 @@ async def test_tcp_timeout_text() -> None:
 )
 def test_split_address(address: str, split: tuple[str, int]) -> None:
     assert tcp.split_address(address) == split
-
-
-def health_server(answers: dict[str, int | bytes]) -> grpc.Server:
-    """Return a server with the health protocol: status by service name, NOT_FOUND for others."""
-
-    def check(request: bytes, context: grpc.ServicerContext) -> bytes:
-        service = request[2:].decode()
-        if service not in answers:
-            context.abort(grpc.StatusCode.NOT_FOUND, "unknown service")
-        if isinstance(answers[service], bytes):
-            return answers[service]
-        return bytes([8, answers[service]]) if answers[service] else b""
-
-    server = grpc.server(futures.ThreadPoolExecutor(max_workers=2))
-    method = grpc.unary_unary_rpc_method_handler(check)
-    service = grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": method})
-    server.add_generic_rpc_handlers((service,))
-    return server
-
-
-@pytest.mark.parametrize(
-    ("service", "result"),
-    [
-        ("", CheckResult("passing", "gRPC check {}: success")),
-        ("/web", CheckResult("passing", "gRPC check {}: success")),
-        ("/down", CheckResult("critical", "gRPC application didn't report service healthy")),
-        ("/unknown", CheckResult("critical", "gRPC application didn't report service healthy")),
-        ("/none", CheckResult("critical", "rpc error: code = NotFound desc = unknown service")),
-    ],
-)
-async def test_grpc(dialer: Dialer, service: str, result: CheckResult) -> None:
-    server = health_server({"": 1, "web": 1, "down": 2, "unknown": 0})
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    try:
-        address = f"127.0.0.1:{port}{service}"
-        runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=address))
-        found = await run_once(bound(runner, dialer), 10 * SECOND)
-        assert found == CheckResult(result.status, result.output.format(address))
-    finally:
-        server.stop(None).wait()
-
-
-async def test_grpc_without_a_server(dialer: Dialer) -> None:
-    runner = bound(grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=CLOSED)), dialer)
-    result = await run_once(runner, 10 * SECOND)
-    assert result.status == "critical"
-    assert result.output.startswith("rpc error: code = Unavailable")
-
-
-@pytest.mark.parametrize("networks", [None, AllowedNetworks(["127.0.0.1/32"])])
-async def test_grpc_with_tls(
-    dialer: Dialer, tmp_path: Path, networks: AllowedNetworks | None
-) -> None:
-    dialer.networks = networks
-    files = FileAuthority(tmp_path).issue("localhost")
-    certificate, key = (Path(files[name]) for name in ("cert_file", "key_file"))
-    server = health_server({"": 1})
-    credentials = grpc.ssl_server_credentials([(key.read_bytes(), certificate.read_bytes())])
-    port = server.add_secure_port("127.0.0.1:0", credentials)
-    server.start()
-    try:
-        address = f"127.0.0.1:{port}"
-        strict = CheckDefinition(id="c", grpc=address, grpc_use_tls=True)
-        refused = await run_once(bound(grpc_check.GrpcRunner(strict), dialer), 10 * SECOND)
-        assert refused.status == "critical"
-        trusting = CheckDefinition(id="c", grpc=address, grpc_use_tls=True, tls_skip_verify=True)
-        found = await run_once(bound(grpc_check.GrpcRunner(trusting), dialer), 10 * SECOND)
-        assert found == CheckResult("passing", f"gRPC check {address}: success")
-    finally:
-        server.stop(None).wait()
-
-
-@pytest.mark.parametrize("is_mutual", [False, True])
-async def test_grpc_has_the_certificates_of_other_checks(
-    dialer: Dialer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_mutual: bool
-) -> None:
-    files = FileAuthority(tmp_path).issue("localhost")
-    own = ClientTls(files["ca_file"], "", files["cert_file"], files["key_file"])
-    authority, *identity = own.read()
-    if is_mutual:
-        dialer.configure(own)
-    else:
-        monkeypatch.setenv("SSL_CERT_FILE", own.ca_file)
-    server = health_server({"": 1})
-    credentials = grpc.ssl_server_credentials([identity], authority, is_mutual)
-    address = f"127.0.0.1:{server.add_secure_port('127.0.0.1:0', credentials)}"
-    server.start()
-    try:
-        for name, status in (("localhost", "passing"), ("other", "critical")):
-            check = CheckDefinition(id="c", grpc=address, grpc_use_tls=True, tls_server_name=name)
-            found = await run_once(bound(grpc_check.GrpcRunner(check), dialer))
-            assert found.status == status, found.output
-    finally:
-        server.stop(None).wait()
-
-
-@pytest.mark.parametrize(
-    ("answer", "status"),
-    [(b"\x12\x03abc\x08\x01", "passing"), (b"\x08\x80", "critical")],
-    ids=["a further field", "malformed"],
-)
-async def test_a_grpc_answer_that_is_not_the_usual_one(dialer, answer, status):
-    server = health_server({"": answer})
-    address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-    server.start()
-    try:
-        runner = grpc_check.GrpcRunner(CheckDefinition(id="c", grpc=address))
-        assert (await run_once(bound(runner, dialer))).status == status
-    finally:
-        server.stop(None).wait()

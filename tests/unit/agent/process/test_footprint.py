@@ -10,25 +10,20 @@ from typing import Any
 import pytest
 
 from registry import builtins
-from registry.agent.checks.grpc import CHECK_TYPE
-from registry.agent.local.preparing import prepare_check
-from registry.agent.records import FROM_FILE
 from registry.agent.roles.server import open_store
 from registry.config.values import AgentConfig
-from registry.errors import RegistryError, StorageError
+from registry.errors import StorageError
 from registry.plugins import Plugins
 from registry.state.regexp import Pattern
 from registry.storage.rocks import RocksStore
 from registry.testing.in_process import agent_in_process
 from registry.testing.process import AgentProcess
-from registry.values.definitions import CheckDefinition
-from registry.values.text.durations import SECOND
 from support.gossip.swim import SwimPool
 
 pytestmark = pytest.mark.fresh_interpreter
 
 #: Large libraries that a server without security, checks and plugins does not need.
-UNUSED = {"cryptography", "dns.asyncquery", "grpc", "httpx", "jwt", "lark", "oauthlib", "re2"}
+UNUSED = {"cryptography", "dns.asyncquery", "h2", "httpx", "jwt", "lark", "oauthlib", "re2"}
 UNUSED |= {"dns._asyncio_backend"}  # it loads an HTTP client, if one is installed
 UNUSED |= {"h11"}  # uvicorn's other parser
 
@@ -103,13 +98,6 @@ def test_the_caches_of_the_store(tmp_path: Path) -> None:
             assert capacity == cache_mb << 20
             options = max(store.directory.glob("OPTIONS-*")).read_text()
             assert f" write_buffer_size={buffer_mb << 20}\n" in options
-
-
-def test_a_grpc_check_names_the_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "grpc_health", None)
-    check = CheckDefinition(id="a", name="a", grpc="localhost:1", interval_ns=SECOND)
-    with pytest.raises(RegistryError, match=r"packages: install registry-agent\[grpc\]"):
-        prepare_check(check, FROM_FILE, AgentConfig(), lambda _: CHECK_TYPE)
 
 
 def test_a_failed_import_of_re2_is_no_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
