@@ -95,11 +95,6 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-def pytest_collection_finish() -> None:
-    """`release apply` is stricter where `CI` is set, but a test must pass anywhere."""
-    os.environ.pop("CI", None)
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
     """Let one worker at a time import a test file, so that the others find it compiled."""

@@ -2,9 +2,6 @@
 
 import msgspec
 
-#: The header with which an agent confirms `?expand`. The command line of 0.14 fails without it.
-EXPANDED_HEADER = "X-Registry-Expanded"
-
 #: Begins the last line of the format `env`, if that format leaves variables out.
 LEFT_OUT = "# left out"
 #: The most names of variables in each list of a report, and the most characters of each.

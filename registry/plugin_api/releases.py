@@ -225,7 +225,8 @@ class Releases(Protocol):
         was rolled back. So the call is safe to repeat, also from two servers at once.
 
         Raises `InvalidInput` if a value is empty, has over 32 KiB, or makes the configuration
-        invalid, and if access control is off. Raises `SecretUnavailable` if the leader cannot
+        invalid, if no file, secret, override, instance or manifest has the application or the
+        profile, and if access control is off. Raises `SecretUnavailable` if the leader cannot
         encrypt, and `CommandRefused` if other releases keep coming in between.
         """
         ...

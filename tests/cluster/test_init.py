@@ -83,7 +83,10 @@ def cluster(shell: Shell, home: Path) -> Iterator[ClusterDirectory]:
     printed = shell("registry init")
     commands = commands_in(printed)
     assert len(commands) == 3
-    writes = "registry kv put app/port 80", "registry release set app -secret password=hunter2"
+    writes = (
+        "registry kv put app/port 80",
+        "registry release set app -force -secret password=hunter2",
+    )
     assert "Success! Release 1" in shell(*commands, *writes)
     shell(*commands_in(shell(f"registry init -add -client=web={CLIENT}")))
     directory = ClusterDirectory(home / "registry-cluster")

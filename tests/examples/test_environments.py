@@ -52,7 +52,7 @@ async def test_the_token_for_staging_cannot_read_the_secret_of_production(
         for profile in "staging", "prod":
             secret = {"Name": "password", "Value": f"secret-of-{profile}", "Secret": True}
             scope = {"Application": app, "Profile": profile}
-            await agent.ok("PUT release/apply", body={"Set": [scope | secret]})
+            await agent.ok("PUT release/apply", body={"Set": [scope | secret], "Force": True})
         token = (await agent.issue(rules)).secret
         for line in (
             f"GET appconfig/{app}?profile=%s",

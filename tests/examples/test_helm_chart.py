@@ -453,7 +453,7 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
     first, *others = chart.start_cluster()
     kubelet.wait_until_ready(client)
     assert_is_secured(chart, first, client)
-    chart.admin(first, "release", "set", "web", "-secret", "password=hunter2")
+    chart.admin(first, "release", "set", "web", "-force", "-secret", "password=hunter2")
 
     # The next pod on a node is the same agent. No controller has written the status of the
     # DaemonSet, so the hook takes the end of the pod for an update.

@@ -231,7 +231,9 @@ def replace_a_token(operator: Operator) -> None:
 
 
 def restore(operator: Operator) -> None:
-    operator.run(*steps("Back up"), "admin release set web -secret password=0", *steps("Restore"))
+    operator.run(
+        *steps("Back up"), "admin release set web -force -secret password=0", *steps("Restore")
+    )
 
 
 def restore_into_a_new_release(operator: Operator) -> None:
@@ -314,7 +316,7 @@ def test_all_works_after_each_procedure(operator: Operator) -> None:
         operator.create("PersistentVolumeClaim", "backups", spec=claim)
     operator.install()
     operator.application("seed")
-    operator.run("admin release set web -secret password=1234")
+    operator.run("admin release set web -force -secret password=1234")
     operator.check()
     for procedure in procedures:
         began_s = time.monotonic()

@@ -93,7 +93,7 @@ def merge(hosts: Installation, name: str, block: Block) -> None:
 
 def test_access_control_is_turned_off(hosts: Installation) -> None:
     """Must run last: it opens the cluster."""
-    hosts.admin("printf hunter2 | registry release set web -secret db.password=-")
+    hosts.admin("printf hunter2 | registry release set web -force -secret db.password=-")
     hosts.desk.follow(recipe("drop-secret"))
 
     merge(hosts, "server.json", recipe("allow-all"))

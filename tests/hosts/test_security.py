@@ -46,7 +46,7 @@ def test_the_recommended_configuration_closes_a_cluster(lab: Lab, archive: Path)
         host.write("/etc/registry.d/token.json", json.dumps(tokens), "600", "registry")
     server.wait_for(f"{admin} status", "Servers: 3 of 3 alive")
     web.wait_for(f"{admin} kv put from the-client")
-    web.run(f"{admin} release set web -secret db.password=-", b"hunter2")
+    web.run(f"{admin} release set web -force -secret db.password=-", b"hunter2")
 
     assert b"403" in web.attempt("registry kv put from anybody").stderr
     assert "/v1/kv/from" in web.run("cat /var/log/registry/audit*")

@@ -71,7 +71,7 @@ class LocalRegistry(SyncRegistry):
             {"Application": app, "Name": name, "Value": json.dumps(value), "Type": "json"}
             for name, value in values.items()
         ]
-        self._release(Set=overrides)
+        self._release(Set=overrides, Force=True)
         self._changed.update((app, name) for name in values)
         for follower in list(followers):
             follower.validate_accepted(self._connection, app)

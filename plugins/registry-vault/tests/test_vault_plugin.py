@@ -243,3 +243,12 @@ def test_wrong_settings_are_refused(changes: dict[str, object], error: str) -> N
     valid = {"url": "https://vault", "vault_token": "t", "paths": []}
     with pytest.raises(msgspec.ValidationError, match=error):
         msgspec.convert(valid | changes, Settings)
+
+
+async def test_a_path_waits_until_its_application_exists(vault: Vault, tmp_path: Path) -> None:
+    vault.put("web", {"pin": "1"})
+    async with server(vault, tmp_path) as agent:
+        found = await finding(agent, "secret/web cannot be released to web: there is no app")
+        assert "-force" not in found
+        await agent.ok("PUT release/apply", body={"Files": FILES})
+        await serves(agent, pin="1")

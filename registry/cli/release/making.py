@@ -29,7 +29,7 @@ from registry.cli.release.outcomes import (
     REFUSED,
     UNFINISHED,
 )
-from registry.cli.release.overtaking import is_in_ci, overtaken_error
+from registry.cli.release.overtaking import overtaken_error
 from registry.cli.release.plans import print_forecast, print_plan, print_stopped, warn
 from registry.cli.release.rollouts import (
     REASON,
@@ -80,8 +80,8 @@ _OF_DIRECTORY = (
     switch("take-over", "Move applications here that belong to another repository."),
     switch(
         "force",
-        "With -prune and -app, remove an application that has secrets or instances. Where CI is "
-        "set, release a commit that a later release has overtaken.",
+        "With -prune and -app, remove an application that has secrets or instances. Also "
+        "release a commit that a later release has overtaken.",
     ),
     *_TERMS,
     FORMAT,
@@ -172,7 +172,7 @@ def apply(call: Invocation) -> int:
     rolls it back. The command waits for that. The first exit status that applies counts: 1 if it is
     refused or stopped for an application, 3 if it is rolled back or held, 4 if it waits for
     approval or is paused or replaced, and 5 if it is served although no instance could try it.
-    Where the variable CI is set, a commit that a later release has overtaken exits with 4.
+    A commit that a later release has overtaken is not released, and exits with 4.
 
     $ registry release apply config/ -m "Raise the pool size"
     $ registry release apply config/ -m "New database" -steps=zone:a,50% -bake=5m
@@ -181,8 +181,7 @@ def apply(call: Invocation) -> int:
         raise UsageError("Missing -m with the reason for the release")
     body, answer = _plan_directory(call, {"Message": call["m"]})
     found = answer.value
-    is_guarded = is_in_ci() and not call["force"]
-    if is_guarded and (error := overtaken_error(call, body["Commit"], found)):
+    if not call["force"] and (error := overtaken_error(call, body["Commit"], found)):
         print(screen.plain(error), file=sys.stderr)
         return UNFINISHED
     review(call, found)
@@ -255,7 +254,7 @@ def _resume(call: Invocation, app: str) -> Decoded[ReleaseOutcomeObject] | None:
     switch("secret", "Encrypt the value. It may be - for standard input, or @FILE."),
     switch("json", "Read the value as JSON, to change its type. Text then needs double quotes."),
     switch("keep-own", "Accept that a profile keeps its own override or secret."),
-    switch("force", "Create the application even if its name looks like a typo."),
+    switch("force", "Accept an application or a profile that nothing has yet."),
     *_OF_OVERRIDE,
     flags_anywhere=True,
     shown_by="release list",

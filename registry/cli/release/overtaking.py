@@ -1,15 +1,9 @@
-"""Keeps a repeated CI job from releasing a commit that a later release has overtaken."""
-
-import os
+"""Keeps a repeated job from releasing a commit that a later release has overtaken."""
 
 from registry.api_objects.release_plans import ReleasePlanObject
 from registry.api_objects.releases import ReleaseObject
 from registry.cli.command import Invocation, fails_as
 from registry.cli.responses import decode
-
-
-def is_in_ci() -> bool:
-    return os.environ.get("CI", "").lower() not in ("", "0", "false")
 
 
 def overtaken_error(call: Invocation, commit: str, plan: ReleasePlanObject) -> str | None:

@@ -69,7 +69,7 @@ class Site:
 
     def _run(self, arguments: list[str], statuses: Sequence[int]) -> None:
         environment = {**self.side.fleet.program.environment, "CHECKPOINT_DISABLE": "1"}
-        environment |= {"CONSUL_HTTP_ADDR": self.side.front.address, "CI": ""}
+        environment["CONSUL_HTTP_ADDR"] = self.side.front.address
         environment["XDG_CACHE_HOME"] = environment["XDG_STATE_HOME"] = str(self.directory)
         if self.side.tokens:
             environment["CONSUL_HTTP_TOKEN"] = MASTER

@@ -203,5 +203,5 @@ def _plant_releases(site: Site, agent: GuardedThread) -> None:
     rollout = fill("GET /v1/release/rollout/<app>", site)
     wait_until(lambda: agent.ok(rollout)["Taken"], "the first step")
     release(ROLLBACK)
-    release({"Set": [OVERRIDE, PASSWORD], "Now": True})
+    release({"Set": [OVERRIDE, PASSWORD], "Now": True, "Force": True})
     site["release"] = release(RELEASE)

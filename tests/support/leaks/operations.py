@@ -345,7 +345,7 @@ _RELEASES = [
             {**canaries.RELEASE, "Files": {"<app>/default.yaml": "a: 2"}},
             {**canaries.RELEASE, "Only": ["<app>"]},
             {"Set": [canaries.OVERRIDE], "Now": True},
-            {"Set": [canaries.PASSWORD], "Now": True},
+            {"Set": [canaries.PASSWORD], "Now": True, "Force": True},
         )
     ),
     AccessRow(_APPLY, _OWNER, {"Remove": "<app>", "Force": True}, consumes=True),

@@ -10,11 +10,6 @@ from registry.characters import fold
 _LETTERS_MIN: Final = 4
 
 
-def is_application_typo(name: str, known: str) -> bool:
-    """Whether two different names differ only by case, or by two swapped letters."""
-    return name != known and (fold(name) == fold(known) or bool(_swap_distance(name, known)))
-
-
 def is_profile_typo(name: str, known: str) -> bool:
     """Whether a name is the known name in another case, or with a slip inside a longer name.
 

@@ -16,28 +16,22 @@ from registry.errors import InvalidInput, NotFound, SecretUnavailable
 from registry.features.appconfig.files.content import (
     validate_name,
 )
-from registry.features.appconfig.files.typos import is_application_typo
 from registry.features.appconfig.releases import comparing, effects
-from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.proposals import Assignment
+from registry.features.appconfig.releases.targets import (
+    unknown_application_error,
+    unknown_profile_error,
+)
 from registry.features.appconfig.rollouts.choosing import grouped
 from registry.features.appconfig.rollouts.fleet import reported_profiles
-from registry.features.appconfig.store.current import (
-    known_applications,
-)
 from registry.features.appconfig.store.edits import Edit, Target
 from registry.features.appconfig.store.objects import (
     SECRET,
     Stored,
     get_revision,
-    get_tree,
     packed_object,
-)
-from registry.features.appconfig.store.profiles import typo_text, typos_in
-from registry.features.appconfig.store.repositories import (
-    REPOSITORIES,
 )
 from registry.features.appconfig.store.revisions import (
     EMPTY,
@@ -47,7 +41,6 @@ from registry.features.appconfig.store.revisions import (
     value_bytes,
 )
 from registry.features.appconfig.store.rights import (
-    may_list,
     secret_key,
 )
 from registry.runtime.sandbox import in_sandbox
@@ -85,7 +78,7 @@ async def draft_assignments(
     attempt.validate_right(by_application)
     for app, own in sorted(by_application.items()):
         draft = await attempt.read(attempt.load, app)
-        await attempt.read(_validate_targets, attempt, draft, own)
+        await attempt.read(_validate_targets, attempt, draft, own, not is_from_plugin)
         draft.edit = _edit_of(draft, own)
         known = {} if is_from_plugin else await attempt.read(_readable_secrets, attempt, draft)
         make = partial(_override, attempt, stamp, cipher, known)
@@ -98,9 +91,6 @@ async def draft_assignments(
         )
         # Remove an empty application that has no repository, because no prune would remove it.
         draft.is_removal = draft.new == EMPTY and not draft.current.repository
-        if draft.base.content.files:
-            for name in sorted({each.profile for each in own} - {"", *draft.base.profiles}):
-                attempt.plan.warnings.append(f"{app} has no file for the profile {name}")
 
 
 def _case(attempt: Attempt, draft: AppDraft, reader: Reader) -> comparing.Case:
@@ -160,22 +150,25 @@ def _validate_unambiguous(assignments: Iterable[Assignment]) -> None:
 
 
 def _validate_targets(
-    attempt: Attempt, draft: AppDraft, assignments: list[Assignment], reader: Reader
+    attempt: Attempt,
+    draft: AppDraft,
+    assignments: list[Assignment],
+    can_force: bool,
+    reader: Reader,
 ) -> None:
     """Raise `InvalidInput` or `NotFound` for what is probably not the place that the user means."""
     app = draft.app
     if not (values := [each for each in assignments if each.value is not None]):
         return
-    if not attempt.proposal.is_forced and (meant := _meant_application(attempt, draft, reader)):
-        raise InvalidInput(
-            f"there is no application {app}; did you mean {meant}? If {app} is a new application, "
-            "release its files first, or add -force"
-        )
-    # A secret may come before the first release of files, whose schema may require that secret.
-    if not (draft.base.content.files or all(each.is_secret for each in values)):
-        raise NotFound(f"there is no configuration for {app}: release its files first")
-    for typo in typos_in(draft.base, {each.profile for each in values} - {""}):
-        raise InvalidInput(typo_text(app, *typo))
+    if not attempt.proposal.is_forced:
+        profiles = {each.profile for each in values} - {""}
+        if error := unknown_application_error(
+            attempt.permissions, draft, reader, can_force=can_force
+        ) or unknown_profile_error(draft, profiles, reader, can_force=can_force):
+            raise InvalidInput(error)
+        # A secret may come before the first release of files, whose schema may require that secret.
+        if not (draft.base.content.files or all(each.is_secret for each in values)):
+            raise NotFound(f"there is no configuration for {app}: release its files first")
     dropped = {(each.profile, each.name) for each in assignments if each.value is None}
     secrets = draft.secret_targets - dropped | {
         (it.profile, it.name) for it in values if it.is_secret
@@ -201,17 +194,6 @@ def _names_in(assignment: Assignment) -> list[str]:
         if isinstance(value, dict):
             found += ((f"{name}.{key}", each) for key, each in value.items())
     return [name for name, _ in found]
-
-
-def _meant_application(attempt: Attempt, draft: AppDraft, reader: Reader) -> str:
-    """Return the existing application that a new name is a typo of, if the token may know it."""
-    if draft.current.has_row:
-        return ""
-    trees = (get_tree(reader, each.tree) for each in REPOSITORIES.scan(reader))
-    names = {it.app for it in known_applications(reader)}.union(*map(named_in, trees))
-    similar = (each for each in sorted(names) if is_application_typo(draft.app, each))
-    shown = (each for each in similar if may_list(attempt.permissions, each))
-    return "" if draft.app in names else next(shown, "")
 
 
 def _edit_of(draft: AppDraft, assignments: list[Assignment]) -> Edit:

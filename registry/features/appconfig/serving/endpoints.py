@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from registry.acl.filtering import Filtered
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
-from registry.api_objects.variables import EXPANDED_HEADER
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.files.typos import is_parameter_typo
@@ -151,7 +150,6 @@ _UNUSABLE: Final = ErrorResponse(422, "…")
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
-    EXPANDED_HEADER,
 )
 _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values()), _FILE_MEDIA)
 
@@ -228,7 +226,7 @@ def _document_form(style: Style, is_masked: bool) -> Form:
         raise _UNKNOWN_FORMAT.error(name, ", ".join(_FORMATS))
     if style.has_origins and name not in ("json", "yaml"):
         raise _NO_ORIGINS.error()
-    respond = partial(_expanded_response if style.expands else _response, _FORMATS[name])
+    respond = partial(_response, _FORMATS[name])
     return Form(as_document, style, is_masked, respond=respond)
 
 
@@ -238,12 +236,6 @@ def _response(media: str, reading: Reading) -> ApiResponse:
     if rendering.status != 200:
         raise HttpError(rendering.status, rendering.body.decode(), tuple(headers))
     return ApiResponse(200, rendering.body, media, headers, is_json=media == JSON_MEDIA)
-
-
-def _expanded_response(media: str, reading: Reading) -> ApiResponse:
-    response = _response(media, reading)
-    response.headers.append((EXPANDED_HEADER, "true"))
-    return response
 
 
 def _file_response(reading: Reading) -> ApiResponse:

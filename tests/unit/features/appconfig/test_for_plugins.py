@@ -39,7 +39,7 @@ async def api_of(tmp_path: Path, *rules: Rule) -> AsyncIterator[tuple[Guarded, A
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
     async with guarded_agent({"mine": Plugin()}, secrets=secrets) as agent:
         await agent.ok("PUT release/apply", body={"Files": {"web/default.yaml": "a: 1"}})
-        await agent.ok("PUT release/apply", body={"Set": [SECRET]})
+        await agent.ok("PUT release/apply", body={"Set": [SECRET], "Force": True})
         await until(lambda: contexts)
         yield agent, contexts[0].api
 

@@ -86,7 +86,7 @@ async def test_a_refused_release_writes_nothing(agent: Guarded) -> None:
         (own, rollback("db"), 403, "denied"),
         (own, rollback(to=9), 404, "release 9 is not stored"),
         (ROOT, setting("a", "{", Type="json"), 400, "not JSON"),
-        (ROOT, setting("a", "2", app="shop"), 404, "no configuration for shop"),
+        (ROOT, setting("a", "2", app="shop"), 400, "no application shop"),
         (ROOT, {"Unset": [{"Application": "web", "Name": "a"}]}, 404, "no override"),
         (ROOT, body(web={"a": 2}) | {"Base": "old"}, 409, "since the plan"),
         (ROOT, body(**{"a b": {}}), 400, "not a valid name for an application"),

@@ -62,7 +62,7 @@ async def test_one_application_is_pruned_only_after_the_head_has_lost_it(agent: 
 
 
 async def test_a_mistyped_name_is_gone_with_its_only_secret(agent: Guarded) -> None:
-    await agent.ok(APPLY, body=setting("key", "k", "wbe", Secret=True))
+    await agent.ok(APPLY, body=setting("key", "k", "wbe", Secret=True) | {"Force": True})
     assert await listed(agent, "Known") == {"wbe": True}
     await agent.ok(APPLY, body={"Unset": [{"Application": "wbe", "Name": "key"}]})
     assert await listed(agent, "Known") == {}
@@ -184,7 +184,9 @@ async def test_a_result_becomes_empty_only_with_prune(agent: Guarded) -> None:
 @pytest.mark.parametrize("files", [SPRING, FOLDERS], ids=["spring", "folders"])
 async def test_a_secret_concerns_one_application(agent: Guarded, files: dict[str, str]) -> None:
     await apply(agent, files)
-    await agent.ok(APPLY, body=setting("password", "s3", Secret=True, Profile="prod"))
+    await agent.ok(
+        APPLY, body=setting("password", "s3", Secret=True, Profile="prod") | {"Force": True}
+    )
     reader = await agent.token(key="config/:read")
     other = "mail" if files is SPRING else "job"
     assert await agent.status("GET appconfig/web?profile=prod", reader) == 403

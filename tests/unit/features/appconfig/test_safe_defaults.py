@@ -38,7 +38,7 @@ async def test_a_mistyped_profile_is_refused(agent):
     assert await agent.status(PLAN, body=setting("db", "x", Profile="prd")) == 400
     for name in "staging", "de", "dv", "pro", "prod2", "prod21", "default":
         assert await status_of(agent, name) == 200, name
-    await agent.ok(APPLY, body=setting("db", "x", Profile="staging"))
+    await agent.ok(APPLY, body=setting("db", "x", Profile="staging") | {"Force": True})
     assert await status_of(agent, "stagng") == 422
     await apply(agent, FILES | {"registry.yaml": "profiles: [prd]"})
     assert await status_of(agent, "prd") == 200
@@ -101,7 +101,9 @@ async def test_approval_must_name_a_profile_that_something_has(vault):
     await apply(vault, FILES)
     assert "would guard nothing" in (await vault.send(PLAN, body=files("production"))).text
     await report(vault, "live")
-    await vault.ok(APPLY, body=setting("key", "1", Profile="vip", Secret=True) | {"Now": True})
+    await vault.ok(
+        APPLY, body=setting("key", "1", Profile="vip", Secret=True) | {"Now": True, "Force": True}
+    )
     for body in files("prod"), files("live"), files("vip"), files("x", "profiles: [x]"):
         await vault.ok(PLAN, body=body)
     await vault.ok(PLAN, body=files("prod") | {"Only": ["jobs"]})
@@ -152,9 +154,7 @@ async def test_an_edit_beside_a_rolled_back_change_is_no_correction(agent, chang
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
-async def test_a_repeated_ci_job_releases_no_overtaken_commit(
-    vault, release, tmp_path, monkeypatch
-):
+async def test_a_repeated_ci_job_releases_no_overtaken_commit(vault, release, tmp_path):
     root = tmp_path / "config"
     (root / "web").mkdir(parents=True)
 
@@ -165,7 +165,6 @@ async def test_a_repeated_ci_job_releases_no_overtaken_commit(
     async def job(*flags):
         return await release("apply", str(root), "-m=job", *flags)
 
-    monkeypatch.setenv("CI", "true")
     git("init")
     for price in 100, 1, 120:
         (root / "web/default.yaml").write_text(f"price: {price}")
@@ -181,8 +180,8 @@ async def test_a_repeated_ci_job_releases_no_overtaken_commit(
     )
     assert await read(vault, "web") == {"price": 120}
     assert (await job("-force")).status == 0
-    git("checkout HEAD~1")
-    monkeypatch.delenv("CI")
+    git("checkout -")
+    git("revert --no-gpg-sign --no-edit HEAD")
     assert (await job()).status == 0
 
 

@@ -99,17 +99,6 @@ async def test_an_override_stays_while_a_reported_set_needs_it(vault, profiles, 
     assert len(await vault.ok("GET release/overrides/web")) == overrides
 
 
-async def test_a_typo_is_no_new_application(vault, release):
-    await apply(vault, FILES | {"eu12/default.yaml": ""})
-    for name in "wbe", "Web", "bew":
-        done = await release("set", name, "-secret", "a=1")
-        assert (done.status, "did you mean web?" in done.text) == (1, True)
-    for words in ["wbe", "-force"], ["eu21"], ["mail"]:
-        done = await release("set", *words, "-secret", "a=1")
-        assert (done.status, "is served to" in done.text) == (0, False)
-        assert "nothing is served yet" in done.text
-
-
 async def test_a_secrets_name_is_never_stored_plain(vault):
     await apply(vault, FILES)
     await vault.ok(APPLY, body=setting("db.password", "pw", Profile="dev", Secret=True))

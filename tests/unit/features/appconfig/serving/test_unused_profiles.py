@@ -36,7 +36,10 @@ async def test_a_header_names_it_until_it_selects_something(agent: Guarded) -> N
     assert "\\u20ac" in await warning(agent, "appconfig/web?profile=€")
     many = ",".join(f"{at}{'€' * 8}" for at in range(32))
     assert len(await warning(agent, f"appconfig/web?profile={many}")) < 500
-    assert await agent.run_command(ROOT, "release set", "-profile=prood", "web", "pool=1") == 0
+    assert (
+        await agent.run_command(ROOT, "release set", "-force", "-profile=prood", "web", "pool=1")
+        == 0
+    )
     assert not await warning(agent, "appconfig/web?profile=prood")
 
 
