@@ -34,6 +34,11 @@ _TOP_NAMES = (
     SCHEMA_KEY,
 )
 
+_DIRECTORY = (
+    "this is a directory, but its name is that of a file. Docker creates one if the source of a "
+    "mounted file is missing. Put the file here, or rename the directory"
+)
+
 
 class Content(enum.Enum):
     """What a source holds."""
@@ -190,7 +195,7 @@ def read_paths(
         raise ConfigError(reason, field="config-format")
     for given in paths:
         try:
-            files = list(_find_files(given, None if config_format else formats))
+            files = list(_find_files(given, paths, formats, any_suffix=bool(config_format)))
         except ConfigError as error:
             errors.add(Unreadable.from_error(error))
             yield placeholder(given, Content.UNREADABLE)
@@ -221,14 +226,19 @@ def _read_file(
     return replace(source, is_file=True, is_clean=len(errors.found) == before)
 
 
-def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[str]:
-    """Yield the file `given`, or the files of that directory. None allows any suffix."""
+def _find_files(
+    given: str, paths: Sequence[str], suffixes: Collection[str], *, any_suffix: bool
+) -> Iterator[str]:
+    """Yield the file `given`, or the files of that directory. It is one of `paths`."""
     if not given:
         raise ConfigError("the path is empty", field="-config-dir or -config-file")
     path = Path(given)
     try:
         if path.is_dir():
-            yield from _files_in(path, suffixes)
+            files = list(_files_in(path, paths, suffixes, any_suffix=any_suffix))
+            if not files and format_suffix(path) in (*suffixes, *PLUGIN_SUFFIXES):
+                raise ConfigError(_DIRECTORY, file=given)
+            yield from files
             return
         if not path.exists():
             raise ConfigError("no such file or directory", file=given)
@@ -236,7 +246,7 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[str]:
         raise ConfigError(_reason(error), file=given) from None
     except ValueError as error:  # a null byte in the name
         raise ConfigError(str(error), file=given.replace("\0", "\\0")) from None
-    if suffixes is not None and format_suffix(path) not in suffixes:
+    if not any_suffix and format_suffix(path) not in suffixes:
         known = " or ".join(sorted(suffixes))
         reason = f"the file name must end in {known}, or -config-format be given"
         if format_suffix(path) in PLUGIN_SUFFIXES:
@@ -245,9 +255,12 @@ def _find_files(given: str, suffixes: Collection[str] | None) -> Iterator[str]:
     yield str(path)
 
 
-def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[str]:
+def _files_in(
+    directory: Path, paths: Sequence[str], suffixes: Collection[str], *, any_suffix: bool
+) -> Iterator[str]:
     """Yield files by name, also broken links and other entries whose reading raises an error.
 
+    A subdirectory with one of the `suffixes` is such an entry, unless `paths` has it too.
     Each edit lists all files, so this makes no `Path`, and usually no system call, for a file.
     """
     prefix = entry_prefix(directory)
@@ -256,8 +269,15 @@ def _files_in(directory: Path, suffixes: Collection[str] | None) -> Iterator[str
     for entry in entries:
         if entry.name.startswith((".#", "._")):  # Emacs's lock files, and macOS's file attributes
             continue
-        if (suffixes is None or format_suffix(entry.name) in suffixes) and _is_file(entry):
+        has_suffix = format_suffix(entry.name) in suffixes
+        if not (has_suffix or any_suffix):
+            continue
+        if _is_file(entry) or (has_suffix and _is_unnamed_directory(entry, paths)):
             yield prefix + entry.name
+
+
+def _is_unnamed_directory(entry: os.DirEntry[str], paths: Sequence[str]) -> bool:
+    return entry.is_dir() and os.path.realpath(entry) not in map(os.path.realpath, paths)
 
 
 def _is_file(entry: os.DirEntry[str]) -> bool:
@@ -273,6 +293,8 @@ def _is_file(entry: os.DirEntry[str]) -> bool:
 def _read_text(name: str) -> str:
     try:
         return read_text(name)
+    except IsADirectoryError:
+        raise ConfigError(_DIRECTORY, file=name) from None
     except OSError as error:
         reason = _reason(error)
         if isinstance(error, FileNotFoundError) and os.path.islink(name):

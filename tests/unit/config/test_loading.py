@@ -87,13 +87,34 @@ def test_files_win_over_development_mode_and_flags_over_files(tmp_path: Path) ->
 # -- files
 
 
+@pytest.mark.parametrize("name", ["acl.json", "acl.HCL"])
+@pytest.mark.parametrize(
+    "flags", ["-config-dir={}", "-config-dir={} -config-format=json", "-config-file={}/{name}"]
+)
+def test_a_directory_in_place_of_a_file_is_an_error(tmp_path, flags, name):
+    """Docker creates it if the source of a mounted file is missing."""
+    (tmp_path / name).mkdir()
+    with pytest.raises(ConfigError, match=f"{name}: this is a directory"):
+        load("-dev", *flags.format(tmp_path, name=name).split())
+
+
+def test_a_directory_with_a_suffix_is_read_only_if_a_flag_names_it(tmp_path):
+    (inner := tmp_path / "conf.json").mkdir()
+    write(inner / "name.json", {"node_name": "inner"})
+    assert load("-dev", f"-config-dir={inner}").config.node_name == "inner"
+    both = load("-dev", f"-config-dir={tmp_path}", f"-config-dir={inner}/../conf.json/")
+    assert both.config.node_name == "inner"
+    with pytest.raises(ConfigError, match=r"conf\.json: this is a directory"):
+        load("-dev", f"-config-dir={tmp_path}")
+
+
 def test_order_of_files_and_directories(tmp_path: Path) -> None:
     first = tmp_path / "first"
     first.mkdir()
     write(first / "b.json", {"node_name": "b", "retry_join": ["b"]})
     write(first / "a.hcl", 'node_name = "a" retry_join = ["a"] node_meta { x = "a" y = "a" }')
     write(first / "c.txt", "not read")
-    (first / "d.json").mkdir()
+    (first / "d").mkdir()
     last = write(tmp_path / "last.json", {"retry_join": ["last"], "node_meta": {"y": "last"}})
     loaded = load(
         "-dev",
