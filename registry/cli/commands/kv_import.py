@@ -253,6 +253,12 @@ def _import_entry(raw: Any, number: int) -> dict[str, Any]:
     if not isinstance(raw, dict):
         raise CommandError(f"{_UNREADABLE}: entry {number} must be an object, such as {_EXAMPLE}")
     entry: dict[str, Any] = {"key": "", "key_base64": "", "flags": 0, "value": ""}
+    unknown = [given for given in raw if given.lower() not in entry]
+    if unknown and "value" not in map(str.lower, raw):  # the import would empty the key
+        field = json.dumps(unknown[0], ensure_ascii=False)
+        raise CommandError(
+            f'{_UNREADABLE}: entry {number} has no "value", but the unknown field {field}'
+        )
     for given, value in raw.items():
         name = given.lower()
         if name not in entry or value is None:

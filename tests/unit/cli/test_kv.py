@@ -264,9 +264,10 @@ def test_export_escapes_like_consul(registry: RunCommand, agent: AgentProcess) -
 def test_import_accepts_files_of_other_programs(registry: RunCommand, agent: AgentProcess) -> None:
     """Field names in any letter case, and missing flags and values."""
     value = base64.b64encode(b"v").decode()
-    data = json.dumps([{"Key": "k/a", "Value": value, "Flags": 3}, {"key": "k/b"}])
+    listed = {"Key": "k/c", "Value": None, "ModifyIndex": 7}  # as the API lists an empty key
+    data = json.dumps([{"Key": "k/a", "Value": value, "Flags": 3}, {"key": "k/b"}, listed])
     assert registry("kv", "import", data).status == 0
-    assert [entry["Flags"] for entry in agent.client.kv_list("k/")] == [3, 0]
+    assert [entry["Flags"] for entry in agent.client.kv_list("k/")] == [3, 0, 0]
 
 
 @pytest.mark.parametrize(
@@ -276,6 +277,8 @@ def test_import_accepts_files_of_other_programs(registry: RunCommand, agent: Age
         ({"key": "k/z", "key_base64": "?"}, "base 64 decoding name of key k/z"),
         ({"value": ""}, "Missing key name"),
         ({"key": "k/z", "flags": "1"}, "must be a whole number"),
+        ({"key": "k/z", "vaule": "dg=="}, 'entry 2 has no "value", but the unknown field "vaule"'),
+        ({"Key": "k/z", "Flags": 1, "data": None}, 'the unknown field "data"'),
     ],
 )
 def test_nothing_of_an_invalid_file_is_imported(
