@@ -215,7 +215,7 @@ class Reloader:
                     logger.warning("%s", warning)
             is_renewal = new.certificates != self.loaded.certificates
             all_parts = has_valid_settings and (is_renewal or not only_if_changed)
-            await self._apply(new, all_parts=all_parts)
+            await self._apply(new, all_parts=all_parts, is_requested=not only_if_changed)
         except BaseException as error:
             self._facade.reloads.has_failed = True
             if isinstance(error, ConfigError):
@@ -438,11 +438,11 @@ class Reloader:
             self._plugin_generation = self._plugins.generation
             self._on_plugins()
 
-    async def _apply(self, new: LoadedConfig, *, all_parts: bool) -> None:
+    async def _apply(self, new: LoadedConfig, *, all_parts: bool, is_requested: bool) -> None:
         old = self.loaded
         facade = self._facade
-        # The handler of a watch may belong to a plugin.
-        keeps_handlers = new.plugin_settings == old.plugin_settings
+        # A plugin's handler depends on the plugin's settings, and on files that only it knows.
+        keeps_handlers = not is_requested and new.plugin_settings == old.plugin_settings
         # The steps that can fail come first.
         watches = None
         if all_parts or new.watches != old.watches or not keeps_handlers:

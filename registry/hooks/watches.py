@@ -66,8 +66,8 @@ class WatchHandler[SettingsT = Any](msgspec.Struct, frozen=True, kw_only=True):
     watch, it raises `ValueError` with one sentence. It returns a plain or async function of (index,
     `WatchData`). Each watch makes one call at a time; changes during a call are merged into the
     next call. To keep a connection, return an object with `__call__` and `close`. It is closed like
-    a `CheckRunner`. A reload makes a new one if a plugin's settings have changed, or if the last
-    call has failed.
+    a `CheckRunner`. `registry reload` creates it again. The reload after an edit of a file does so
+    only if the watch or a plugin's settings have changed, or if the last call has failed.
     """
 
     key: str

@@ -1,12 +1,14 @@
 """Which parts of a running agent a reload touches."""
 
 import asyncio
+import itertools
 
 import pytest
 
 from registry.agent.watches.manager import Watches
 from registry.http.server import HttpServer
 from registry.testing.in_process import agent_in_process
+from support.timing.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -60,3 +62,43 @@ async def test_a_reload_logs_only_new_warnings(caplog: pytest.LogCaptureFixture)
         for _ in range(2):
             (await agent.http.put("/v1/agent/reload")).raise_for_status()
     assert caplog.text.count("reconnect_timeout is below 8h") == 1
+
+
+TEMPLATE_PLUGIN = """
+from pathlib import Path
+from registry.hooks import WatchHandler, hookimpl
+
+def create(path, watch):
+    template = Path(path).read_text()
+    return lambda index, data: Path(path + ".out").write_text(template)
+
+@hookimpl
+def registry_watch_handlers():
+    return [WatchHandler(key="template", settings=str, create=create)]
+"""
+
+
+async def test_only_a_requested_reload_creates_a_plugins_handler_again(tmp_path):
+    (tmp_path / "template.py").write_text(TEMPLATE_PLUGIN)
+    template, output = tmp_path / "t", tmp_path / "t.out"
+    template.write_text("old")
+    watch = {"type": "key", "key": "a", "template": str(template)}
+
+    async def next_output():
+        output.write_text("")
+        await agent.http.put("/v1/kv/a", content=str(next(values)))
+        await until(output.read_text, "the handler's call")
+        return output.read_text()
+
+    values = itertools.count()
+    arguments = ["-dev", f"-plugin-dir={tmp_path}"]
+    async with agent_in_process(arguments=arguments, config={"watches": [watch]}) as agent:
+        assert await next_output() == "old"
+        template.write_text("new")
+        other = {"type": "key", "key": "b", "args": ["touch", str(tmp_path / "applied")]}
+        await agent.http.put("/v1/kv/b")
+        agent.write_config("other.json", {"watches": [other]})
+        await until((tmp_path / "applied").exists, "the reload after the edit")
+        assert await next_output() == "old"
+        (await agent.http.put("/v1/agent/reload")).raise_for_status()
+        assert await next_output() == "new"
