@@ -39,6 +39,8 @@ RUN python3 -c 'import registry.agent.process.main, registry.cli.container, regi
     && mkdir -p /consul/data /consul/config \
     && chown -R consul:consul /consul
 
+# With this variable, an agent that replaces the entry point gets the container's settings too.
+ENV REGISTRY_IMAGE_CONFIG_DIR=/consul/config
 VOLUME /consul/data
 EXPOSE 8300 8301 8301/udp 8302 8302/udp 8500 8600 8600/udp
 ENTRYPOINT ["docker-entrypoint.sh"]

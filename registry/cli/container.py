@@ -4,7 +4,7 @@ The image follows the conventions of the official Consul image, so that compose 
 work unchanged:
 
     agent …              an agent on /consul/data and /consul/config; these are volumes
-    consul …, members …  the command line
+    consul …, members …  the command line; for `consul agent …`, see `container_settings`
     sh, …                any other program, as root
 
     CONSUL_DATA_DIR          instead of /consul/data
@@ -29,7 +29,6 @@ import os
 import pwd
 import shutil
 import signal
-import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -37,9 +36,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from registry.cli.command import PROGRAM
-from registry.cli.container_variables import validate_variables
+from registry.cli.container_settings import IMAGE_CONFIG_DIR, write_local_config
 from registry.cli.table import COMMANDS
-from registry.runtime.private_files import open_private
 from registry.runtime.process_names import name_this_process
 
 DATA_DIR = Path("/consul/data")
@@ -102,28 +100,17 @@ def config_dir_of(environment: Mapping[str, str]) -> Path:
     return Path(environment.get("CONSUL_CONFIG_DIR") or CONFIG_DIR)
 
 
-def _address_flags(flag: str, environment: Mapping[str, str]) -> list[str]:
-    variable = f"CONSUL_{flag.upper()}"
-    if words := environment.get(variable, "").split():
-        if not words[0].startswith("-"):
-            raise ValueError(f"{variable} must be a whole flag, such as -{flag}={words[0]}")
-        return words
-    name = environment.get(f"{variable}_INTERFACE")
-    return [f'-{flag}={{{{ GetInterfaceIP "{name}" }}}}'] if name else []
-
-
 def command_line(words: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """The command to run, given the arguments of the container. Raises `ValueError`."""
+    """The command to run, given the arguments of the container."""
     if not words or words[0].startswith("-"):
         return [PROGRAM, *words]
     if words[0] == "agent":
-        addresses = _address_flags("bind", environment) + _address_flags("client", environment)
         # If a flag occurs twice, the last one counts, so the user's flags go last.
         directories = (
             f"-data-dir={data_dir_of(environment)}",
             f"-config-dir={config_dir_of(environment)}",
         )
-        return [PROGRAM, "agent", *directories, *addresses, *words[1:]]
+        return [PROGRAM, "agent", *directories, *words[1:]]
     if words[0] in _FIRST_WORDS or shutil.which(words[0]) is None:
         return [PROGRAM, *words]  # the program itself reports an unknown command
     return list(words)
@@ -247,39 +234,21 @@ def _reap(child: int) -> int | None:
             status = code if code >= 0 else 128 - code
 
 
-def write_local_config(directory: Path, text: str, account: Account | None) -> None:
-    """Write CONSUL_LOCAL_CONFIG to a file that only the agent can read: it may contain secrets."""
-    path = directory / "local.json"
-    if (
-        path.exists()
-        and path.read_text("utf-8") == f"{text}\n"
-        and stat.S_IMODE(path.stat().st_mode) == 0o600
-    ):
-        return  # writing the same text would look like an edit to a running agent
-    with open(path, "w", encoding="utf-8", opener=open_private) as file:
-        file.write(f"{text}\n")
-    if account is not None:
-        os.chown(path, account.uid, account.gid)
-
-
 def main(words: Sequence[str] | None = None) -> int:
     environment = os.environ
     data_dir = data_dir_of(environment)
     config_dir = config_dir_of(environment)
+    command = command_line(sys.argv[1:] if words is None else words, environment)
     try:
-        command = command_line(sys.argv[1:] if words is None else words, environment)
-        if command[0] in PROGRAMS and command[1:2] == ["agent"]:
-            validate_variables(command, environment)
         account = account_of(environment) if command[0] in PROGRAMS else None
-    except ValueError as error:
+        # The agent's user may be unable to create this file, and other commands read it too.
+        local = write_local_config(config_dir, environment)
+        if local and account is not None:
+            os.chown(local, account.uid, account.gid)
+    except (OSError, ValueError) as error:
         print(f"==> {error}", file=sys.stderr)
         return 1
-    try:
-        if text := environment.get("CONSUL_LOCAL_CONFIG"):
-            write_local_config(config_dir, text, account)
-    except OSError as error:
-        print(f"==> CONSUL_LOCAL_CONFIG cannot be used: {error}", file=sys.stderr)
-        return 1
+    environment[IMAGE_CONFIG_DIR] = str(config_dir)
     if account is not None:
         with suppress(OSError):  # the agent reports a directory that it cannot use
             data_dir.mkdir(parents=True)

@@ -1,5 +1,6 @@
 """The first process of the image, tested without a container."""
 
+import itertools
 import json
 import os
 import re
@@ -18,6 +19,7 @@ import yaml
 
 from registry.cli import container
 from registry.cli.container import Account, account_of, change_owner, command_line, data_dirs
+from registry.cli.container_settings import IMAGE_CONFIG_DIR, container_flags
 from registry.cli.container_variables import REPLACEMENTS, validate_variables
 from registry.client import AgentUnreachable, ApiError, Client, Settings
 from registry.config.flags import agent_help
@@ -47,25 +49,6 @@ needs_root = pytest.mark.skipif(os.getuid() != 0, reason="only root can change o
     ("words", "environment", "command"),
     [
         ("agent -dev", {}, [*AGENT, "-dev"]),
-        (
-            "agent -server",
-            {"CONSUL_BIND_INTERFACE": "eth0", "CONSUL_CLIENT_INTERFACE": "eth1"},
-            [
-                *AGENT,
-                '-bind={{ GetInterfaceIP "eth0" }}',
-                '-client={{ GetInterfaceIP "eth1" }}',
-                "-server",
-            ],
-        ),
-        (
-            "agent",
-            {
-                "CONSUL_BIND": "-bind ::1",
-                "CONSUL_BIND_INTERFACE": "a",
-                "CONSUL_CLIENT": "-client=b",
-            },
-            [*AGENT, "-bind", "::1", "-client=b"],
-        ),
         ("-version", {}, ["registry", "-version"]),
         ("", {}, ["registry"]),
         ("members -wan", {}, ["registry", "members", "-wan"]),
@@ -79,6 +62,29 @@ def test_the_command_for_the_container_arguments(
     words: str, environment: dict[str, str], command: list[str]
 ) -> None:
     assert command_line(words.split(), environment) == command
+
+
+@pytest.mark.parametrize(
+    ("environment", "flags"),
+    [
+        (
+            {"CONSUL_BIND_INTERFACE": "eth0", "CONSUL_CLIENT_INTERFACE": "eth1"},
+            ['-bind={{ GetInterfaceIP "eth0" }}', '-client={{ GetInterfaceIP "eth1" }}'],
+        ),
+        (
+            {
+                "CONSUL_BIND": "-bind ::1",
+                "CONSUL_BIND_INTERFACE": "a",
+                "CONSUL_CLIENT": "-client=b",
+            },
+            ["-bind", "::1", "-client=b"],
+        ),
+    ],
+)
+def test_the_variables_of_addresses_become_flags(environment, flags):
+    environment = environment | {IMAGE_CONFIG_DIR: "/etc/a"}
+    assert container_flags([], [], environment) == ["-config-dir=/etc/a", *flags]
+    assert container_flags([], ["/etc/a"], environment) == flags
 
 
 def test_consul_is_another_name_of_the_command_line(
@@ -169,12 +175,11 @@ def test_only_the_capability_for_low_ports_is_passed_on(variable: str, mask: int
 @pytest.mark.parametrize(
     "name", ["CONSUL_RETRY_JOIN_ADDRESS", "CONSUL_GOSSIP_ENCRYPTION_KEY_FILE", "CONSUL_BIND"]
 )
-def test_a_variable_that_would_not_work_is_refused_by_name(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], name: str
-) -> None:
-    monkeypatch.setenv(name, "x")
-    assert container.main(["agent", "-dev"]) == 1
-    assert name in capsys.readouterr().err
+def test_a_variable_that_would_not_work_is_refused_by_name(tmp_path, name):
+    with started(tmp_path, "agent", "-dev", **{name: "x"}) as process:
+        status, output = ended(process)
+    assert status == 1
+    assert name in output
 
 
 def test_service_links_and_variables_beside_their_flags_are_accepted() -> None:
@@ -295,6 +300,37 @@ def test_an_agent_started_like_in_compose_files(tmp_path: Path) -> None:
     assert "Gracefully shutting down agent: reason=restart" in output
 
 
+@needs_linux("the interface lo")
+@pytest.mark.parametrize(
+    ("command", "reads_mounted"),
+    [
+        ("registry agent -dev", True),
+        ("sh -c 'exec registry agent -dev'", True),
+        ("registry agent -dev -config-dir={root}/config/", True),
+        ("registry agent -dev -config-file={root}/own.json", False),
+    ],
+)
+def test_each_form_of_the_command_gets_the_settings(tmp_path, command, reads_mounted):
+    names = ("http", "dns", "serf_lan", "serf_wan", "server")
+    ports = dict(zip(names, free_ports(len(names)), strict=True))
+    local = {"ports": ports, "acl": {"enabled": True, "default_policy": "deny"}}
+    (tmp_path / "config").mkdir()
+    (tmp_path / "config" / "name.json").write_text('{"node_name": "mounted"}')
+    (tmp_path / "config" / "ca.pem").write_text("no configuration")
+    (tmp_path / "own.json").write_text('{"node_name": "own"}')
+    words = shlex.split(command.format(root=tmp_path))
+    variables = {"CONSUL_LOCAL_CONFIG": json.dumps(local), "CONSUL_CLIENT_INTERFACE": "lo"}
+    with started(tmp_path, *words, **variables) as process:
+        head = "".join(itertools.takewhile(lambda line: "Log data" not in line, process.stdout))
+        client = Client(Settings(address=f"127.0.0.1:{ports['http']}"))
+        with pytest.raises(ApiError, match="403"):
+            client.kv_put("a", b"1")
+        process.terminate()
+        ended(process)
+    assert re.findall(r"Node name: '(\w+)'", head) == ["mounted" if reads_mounted else "own"]
+    assert re.findall(r"(\w+\.\w+) is not read", head) == ([] if reads_mounted else ["name.json"])
+
+
 def test_an_unusable_configuration_directory_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -315,6 +351,11 @@ def test_the_entry_point_of_the_image() -> None:
         text=True,
     )
     assert (done.stdout, done.stderr) == ("sh ran\n", "")
+
+
+def test_the_image_names_its_directory_for_agents_that_replace_the_entry_point():
+    lines = (IMAGE_FILES / "Dockerfile").read_text().splitlines()
+    assert f"ENV {IMAGE_CONFIG_DIR}={container.CONFIG_DIR}" in lines
 
 
 def test_the_compose_example_keeps_its_data_in_volumes() -> None:
