@@ -34,7 +34,7 @@ from registry.values.text.quote import quote
 #: How long after the start of the program the failures of its checks are held back. Together with
 #: the stop of the old program, it fits into a rollout's default grace time.
 STARTING_S: Final = 20.0
-#: The longest wait for a heartbeat, if the service has no check that the agent can run.
+#: After a start, the longest wait for a heartbeat, if the service has only TTL checks.
 HEARTBEAT_S: Final = 10.0
 #: The time that a program without any check gets to start.
 UNCHECKED_S: Final = 2.0
@@ -59,6 +59,8 @@ class _Restart:
     since: float
     #: Until this time, a failure of the service's own checks does not count.
     excused_until: float
+    #: Whether the caller has reported the start of the new program.
+    has_started: bool = False
 
 
 class Restarts:
@@ -100,6 +102,7 @@ class Restarts:
         if restart := self._of(service_id):
             restart.since = self._records.clock.monotonic() + RESTART_LEASE_S
             restart.excused_until = restart.since
+            restart.has_started = False
             self._runs.set_state(restart.check, CRITICAL, "")
             self._records.wake_waiters_for_any()
 
@@ -114,6 +117,7 @@ class Restarts:
         if restart := self._of(service_id):
             restart.since = self._records.clock.monotonic()
             restart.excused_until = restart.since + STARTING_S
+            restart.has_started = True
             self._records.wake_waiters_for_any()
 
     async def run(self) -> None:
@@ -152,7 +156,7 @@ class Restarts:
         for check in checks:
             if now >= restart.since and not check.has_passed_since(restart.since):
                 check.run_early(restart.since)
-        times = restart.since, restart.excused_until, restart.since + _patience_s(checks, probes)
+        times = restart.since, restart.excused_until, _last_moment(restart, checks, probes)
         return min((each for each in times if each > now), default=math.inf)
 
     def _show_failure(self, restart: _Restart, output: str) -> None:
@@ -169,11 +173,16 @@ def _is_over(
         return True
     if now >= restart.excused_until and any(each.status == CRITICAL for each in checks):
         return True
-    return now >= restart.since + _patience_s(checks, probes)
+    return now >= _last_moment(restart, checks, probes)
 
 
-def _patience_s(checks: list[LocalCheck], probes: list[LocalCheck]) -> float:
-    """Return how long to wait for a verdict. A probe always ends in one."""
-    if probes:
-        return math.inf
-    return HEARTBEAT_S if checks else UNCHECKED_S
+def _last_moment(restart: _Restart, checks: list[LocalCheck], probes: list[LocalCheck]) -> float:
+    """Return when the service returns without a verdict. A probe always ends in one.
+
+    A TTL check still passes for a program that has exited. So without a start, the service waits
+    for a heartbeat or for the end of the TTL.
+    """
+    if not checks:
+        return restart.since + UNCHECKED_S
+    is_stopped = restart.check.status == CRITICAL and not restart.has_started
+    return math.inf if probes or is_stopped else restart.since + HEARTBEAT_S
