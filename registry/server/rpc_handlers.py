@@ -197,7 +197,7 @@ class ClusterHandlers(msgspec.Struct, frozen=True, kw_only=True):
     def _dump(self, stale: StaleSource | None) -> StateDump:
         machine = self.state.machine
         snapshot = machine.snapshot()
-        chunks = machine.dump(snapshot)
+        chunks = machine.backup(snapshot)
         return StateDump(machine.index, self.consensus.term, chunks, snapshot.close, stale)
 
     async def peers_answer(self, call: PeersCall) -> PeersAnswer:

@@ -56,8 +56,9 @@ from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
 from registry.state.indexes import APPLIED, last_indexes
 from registry.state.recent import LEADERSHIP, RecentChanges
-from registry.state.schema import Schema
+from registry.state.schema import Schema, declared_in
 from registry.state.subjects import note_subjects
+from registry.state.tables import UnfinishedRows
 from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import META, STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
@@ -546,6 +547,11 @@ class StateMachine:
         It reads only the snapshot, so it may run in another thread while entries are applied.
         """
         return write_dump(snapshot)
+
+    def backup(self, snapshot: Snapshot) -> Iterator[bytes]:
+        """Like `dump`, for an operator's snapshot: without `UnfinishedRows`."""
+        unfinished = declared_in(SCHEMA.modules, UnfinishedRows)
+        return write_dump(snapshot, tuple(rows.prefix for rows in unfinished))
 
     def prepare(self, chunks: Iterable[bytes]) -> Staged:
         """Write a dump into the store without making it visible.

@@ -5,8 +5,8 @@ features add theirs through their `state_hook`, before any state is opened. That
 disabled features, so all servers of one version have the same schema.
 
 The parts of a module are found by their types, so their names do not matter: subclasses of
-`Command` and `Query`, and values of `Table`, `PlainRows`, `SecretRows`, `Listener`, `NeededStep`,
-and `ConsulRecords`.
+`Command` and `Query`, and values of `Table`, `PlainRows`, `SecretRows`, `UnfinishedRows`,
+`Listener`, `NeededStep`, and `ConsulRecords`.
 """
 
 from collections.abc import Callable, Iterable

@@ -124,6 +124,16 @@ class PlainRows(NamedTuple):
     readers: Mapping[bytes, ReadRow]  # key prefix -> the function that validates its rows
 
 
+class UnfinishedRows(NamedTuple):
+    """Declares the rows of a write that takes several log entries, until its last entry.
+
+    Operators' snapshots leave them out, because no entry follows after a restore, and they may hold
+    passwords. Raft's snapshots keep them: their receiver applies the remaining entries.
+    """
+
+    prefix: bytes
+
+
 #: The highest valid index. JavaScript clients cannot represent higher numbers exactly.
 INDEX_MAX = 1 << 53
 

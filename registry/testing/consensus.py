@@ -128,7 +128,7 @@ class InstantBackend:
 
     def _dump(self, call: DumpCall) -> StateDump:
         snapshot = self.machine.snapshot()
-        return StateDump(self.machine.index, 1, self.machine.dump(snapshot), snapshot.close)
+        return StateDump(self.machine.index, 1, self.machine.backup(snapshot), snapshot.close)
 
 
 def _remove_server(call: RemoveCall) -> None:

@@ -66,11 +66,11 @@ class StateDump:
         self.close()
 
 
-def write_dump(reader: Reader) -> Iterator[bytes]:
-    """Serialize the whole state, and yield it in chunks of about 256 KiB."""
+def write_dump(reader: Reader, without: tuple[bytes, ...] = ()) -> Iterator[bytes]:
+    """Serialize the state, `without` the keys with these prefixes, in chunks of about 256 KiB."""
     digest = hashlib.sha256(_MAGIC)
     yield _MAGIC
-    for payload in _payloads(reader):
+    for payload in _payloads(reader, without):
         frame = _FRAME.pack(len(payload), crc32(payload)) + payload
         digest.update(frame)
         yield frame
@@ -78,10 +78,12 @@ def write_dump(reader: Reader) -> Iterator[bytes]:
     yield _FRAME.pack(len(checksum), crc32(checksum)) + checksum
 
 
-def _payloads(reader: Reader) -> Iterator[bytes]:
+def _payloads(reader: Reader, without: tuple[bytes, ...]) -> Iterator[bytes]:
     pairs: list[bytes] = []
     size = 0
     for key, value in reader.scan(STATE, STATE_STOP):
+        if key.startswith(without):
+            continue
         pairs += (key, value)
         size += len(key) + len(value)
         if size >= _FRAME_BYTES:

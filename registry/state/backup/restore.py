@@ -48,7 +48,7 @@ from registry.state.cluster import (
 from registry.state.data_loss import LOSS_KEY, DataLoss
 from registry.state.freeze import FREEZE_KEY
 from registry.state.indexes import APPLIED, INDEXES_KEY, Indexes, last_indexes
-from registry.state.tables import INDEX_MAX, PlainRows, any_row
+from registry.state.tables import INDEX_MAX, PlainRows, UnfinishedRows, any_row
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store
@@ -71,6 +71,7 @@ _SWITCHING = STATE + encode_parts("restore-switching")
 _NOT_RESTORED = (_RESTORE_ROWS, APPLIED, FREEZE_KEY)
 
 PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, INDEXES_KEY), any_row))
+UNFINISHED: Final = UnfinishedRows(_RESTORE_ROWS)
 
 CONFLICT: Final = Refused("another restore came in between; nothing was restored", "conflict")
 

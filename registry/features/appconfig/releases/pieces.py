@@ -14,7 +14,7 @@ import msgspec
 from registry.features.appconfig.files.content import digest_of
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Transaction
-from registry.state.tables import Table, rows_under
+from registry.state.tables import Table, UnfinishedRows, rows_under
 from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
 
@@ -27,6 +27,7 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 PIECES: Final = Table("config-pieces", Piece)
+UNFINISHED: Final = UnfinishedRows(PIECES.prefix)
 
 
 class StorePiece(Command[None], tag="config-release-piece", frozen=True, kw_only=True):

@@ -2,9 +2,12 @@
 
 import asyncio
 import hashlib
+import io
 import random
+import tarfile
 import zlib
-from contextlib import suppress
+from collections.abc import Iterable
+from contextlib import closing, suppress
 from unittest.mock import Mock
 
 import pytest
@@ -22,8 +25,9 @@ from registry.features.appconfig.store import objects
 from registry.features.appconfig.store.objects import Stored
 from registry.features.appconfig.store.repositories import REPOSITORIES
 from registry.features.appconfig.store.revisions import Override, Revision
+from registry.state.backup.dump import read_dump
 from registry.state.level import RaiseLevel
-from support.access.guarded import guarded_agent
+from support.access.guarded import AS_ROOT, guarded_agent
 from support.agents.state import Replica
 from support.inputs.release_api import APPLY, PLAN, read
 from support.upgrades.open_upgrade import founded_at
@@ -184,6 +188,41 @@ def test_pieces_have_no_effect_but_on_their_own_release(small_entries) -> None:
     assert (replica.apply(small).number, stored()) == (1, len(pieces) - 1)
     replica.apply_all(commands)
     assert (replica.apply(ApplyRelease(prepared=prepared)).number, stored()) == (2, 0)
+
+
+def has_piece(dump: Iterable[bytes]) -> bool:
+    return any(key.startswith(PIECES.prefix) for key, _ in read_dump(dump))
+
+
+async def test_a_snapshot_between_two_pieces_has_none(small_entries, monkeypatch) -> None:
+    archives = []
+    store = packing.PieceSender._store
+
+    async def store_and_save(sender: packing.PieceSender, number: int, data: bytes) -> None:
+        if number == 1:
+            archives.extend(
+                [(await agent.send(f"GET snapshot{q}")).content for q in ("", "?stale")]
+            )
+        await store(sender, number, data)
+
+    monkeypatch.setattr(packing.PieceSender, "_store", store_and_save)
+    async with guarded_agent() as agent:
+        await agent.ok("PUT kv/kept", body="1")
+        await agent.ok(APPLY, body={"Files": {"a/default.yaml": f"a: {noise(0, 30_000)}"}})
+        assert len(archives) == 2
+        for archive in archives:
+            with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+                assert not has_piece([files.extractfile("state.bin").read()])
+        restored = await agent.http.put("/v1/snapshot", content=archives[0], headers=AS_ROOT)
+        assert restored.status_code == 200
+        assert await agent.status("GET kv/kept") == 200
+
+
+def test_a_snapshot_of_raft_keeps_the_pieces() -> None:
+    replica = Replica()
+    replica.apply_all([RaiseLevel(to=7), StorePiece(number=0, data=b"piece")])
+    with closing(replica.machine.snapshot()) as view:
+        assert has_piece(replica.machine.dump(view))
 
 
 @pytest.mark.parametrize("of_former_leader", [False, True])
