@@ -156,11 +156,14 @@ class LoginClaims(msgspec.Struct, frozen=True, kw_only=True):
     `subject` names who has logged in. Tokens with the same subject count as one person, so that
     logging in twice does not let an author approve their own release. Without a subject, logins
     with equal `values` count as one person.
+
+    `missing` names the expected claims that the login lacks, for the log if no rule matches.
     """
 
     values: dict[str, str] = {}
     lists: dict[str, list[str]] = {}
     subject: str = ""
+    missing: list[str] = []
 
 
 class LoginType(msgspec.Struct, frozen=True, kw_only=True):

@@ -128,6 +128,13 @@ class Logins:
             )
         )
         if not rules:
+            logger.warning(
+                "a login is denied, because no binding rule matches: "
+                'method=%s subject="%s" missing_claims=[%s]',
+                method.name,
+                claims.subject,
+                " ".join(claims.missing),
+            )
             raise PermissionDenied
         token = bound_token(rules, method, scope, claims, self._datacenter)
         token = replace(token, description=description)

@@ -75,9 +75,10 @@ def _party_error(token: _Registered, settings: JwtSettings) -> str | None:
     return None
 
 
-def lacks_mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> bool:
+def missing_claims(claims: dict[str, Any], settings: JwtSettings) -> list[str]:
+    """Return the mapped claims that the token lacks, by the issuer's names."""
     sources = (*settings.claim_mappings, *settings.list_claim_mappings)
-    return any(_claim(claims, source) is None for source in sources)
+    return [source for source in dict.fromkeys(sources) if _claim(claims, source) is None]
 
 
 def mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> LoginClaims:
@@ -90,7 +91,12 @@ def mapped_claims(claims: dict[str, Any], settings: JwtSettings) -> LoginClaims:
         if (found := _claim(claims, source)) is not None:
             items = found if isinstance(found, list) else [found]
             lists[name] = [_text(item, source) for item in items]
-    return LoginClaims(values=values, lists=lists, subject=str(claims.get("sub") or ""))
+    return LoginClaims(
+        values=values,
+        lists=lists,
+        subject=str(claims.get("sub") or ""),
+        missing=missing_claims(claims, settings),
+    )
 
 
 def _claim(claims: dict[str, Any], source: str) -> Any:

@@ -63,9 +63,9 @@ async def request(
     return response.status_code, bytes(document)
 
 
-async def fetch(url: str, ca_cert: str, headers: Mapping[str, str] | None = None) -> bytes:
+async def fetch(url: str, ca_cert: str) -> bytes:
     """Like `request`, for a GET that must have the status 200."""
-    status, document = await request(url, ca_cert, headers)
+    status, document = await request(url, ca_cert)
     if status != 200:
         raise ValueError(f"the response has status {status}")
     return document

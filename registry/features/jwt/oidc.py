@@ -11,7 +11,7 @@ from typing import Any, Final, NoReturn
 from msgspec.structs import replace
 
 from registry.features.jwt import oidc_client
-from registry.features.jwt.claims import lacks_mapped_claims, mapped_claims, valid_claims
+from registry.features.jwt.claims import mapped_claims, missing_claims, valid_claims
 from registry.features.jwt.fetching import trust
 from registry.features.jwt.login import JwtLogin
 from registry.features.jwt.oidc_settings import OidcSettings, read_oidc_settings
@@ -105,13 +105,15 @@ class OidcLogin:
         claims = valid_claims(await self._jwt.payload(rules, tokens.id_token), rules, self._clock())
         if reason := _id_token_error(claims, settings.client_id, login.nonce):
             raise LoginRefused(f"error validating claims: {reason}")
-        if not (provider.userinfo_endpoint and lacks_mapped_claims(claims, settings)):
+        if not (provider.userinfo_endpoint and missing_claims(claims, settings)):
             return claims
         more = await _step(
             "fetching UserInfo",
             settings,
             lambda: asyncio.run(oidc_client.user_info(provider, settings, tokens)),
         )
+        if more is None:
+            return claims
         if more.get("sub") != claims["sub"]:
             raise LoginRefused("error validating claims: UserInfo is about another subject")
         return more | claims

@@ -4,6 +4,7 @@ Call these functions in a thread: they import the libraries. They raise `ValueEr
 for the log and has no secret.
 """
 
+import logging
 import re
 from base64 import b64encode
 from typing import Any
@@ -11,10 +12,13 @@ from urllib.parse import quote_plus
 
 import msgspec
 
-from registry.features.jwt.fetching import decoded, fetch, request
+from registry.features.jwt.fetching import decoded, request
 from registry.features.jwt.key_sets import Provider
 from registry.features.jwt.oidc_settings import OidcSettings, is_private_transport
 from registry.features.jwt.oidc_state import PendingLogin
+from registry.redaction import redact_url
+
+logger = logging.getLogger("registry.server")
 
 
 class Tokens(msgspec.Struct, frozen=True):
@@ -45,10 +49,29 @@ def authorization_url(
 async def redeem_code(
     provider: Provider, settings: OidcSettings, login: PendingLogin, code: str
 ) -> Tokens:
+    """Exchange the code for tokens, with `client_secret_basic` or `client_secret_post`.
+
+    The discovery document lists the provider's methods, but a client is registered for only one.
+    """
+    methods = provider.token_endpoint_auth_methods_supported or ["client_secret_basic"]
+    url = _endpoint(provider, "token_endpoint")
+    for in_body in (False, True) if "client_secret_basic" in methods else (True, False):
+        headers, body = _token_request(settings, login, code, in_body=in_body)
+        status, document = await request(url, settings.discovery_ca_cert, headers, body)
+        if status == 200:
+            return decoded(document, Tokens, "token response")
+        # Report only the error's code: its description may repeat secrets from the request.
+        error = re.search(rb'"error"\s*:\s*"([a-z_]{1,40})"', document)
+        if not error or error[1] != b"invalid_client":
+            break
+    raise ValueError(f"status {status}" + (f", {error[1].decode()}" if error else ""))
+
+
+def _token_request(
+    settings: OidcSettings, login: PendingLogin, code: str, *, in_body: bool
+) -> tuple[dict[str, str], str]:
+    """Return the headers and the body. `in_body` says where the client's secret goes."""
     headers = {"Content-Type": "application/x-www-form-urlencoded", "Accept": "application/json"}
-    in_body = "client_secret_basic" not in (
-        provider.token_endpoint_auth_methods_supported or ["client_secret_basic"]
-    )
     if not in_body:  # RFC 6749, 2.3.1
         pair = f"{quote_plus(settings.client_id)}:{quote_plus(settings.client_secret)}"
         headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
@@ -59,22 +82,33 @@ async def redeem_code(
         include_client_id=in_body,
         client_secret=settings.client_secret if in_body else None,
     )
-    url = _endpoint(provider, "token_endpoint")
-    status, document = await request(url, settings.discovery_ca_cert, headers, body)
-    if status != 200:
-        # Report only the error's code: its description may repeat secrets from the request.
-        error = re.search(rb'"error"\s*:\s*"([a-z_]{1,40})"', document)
-        raise ValueError(f"status {status}" + (f", {error[1].decode()}" if error else ""))
-    return decoded(document, Tokens, "token response")
+    return headers, body
 
 
-async def user_info(provider: Provider, settings: OidcSettings, tokens: Tokens) -> dict[str, Any]:
+async def user_info(
+    provider: Provider, settings: OidcSettings, tokens: Tokens
+) -> dict[str, Any] | None:
+    """Return the claims of UserInfo, or None if it does not accept the access token.
+
+    That token may be meant for another API. The ID token is valid all the same.
+    """
     # Validate the token here, because httpx would quote an invalid token in its error.
     if not re.fullmatch(r"[!-~]+", tokens.access_token):
         raise ValueError("the access token is not valid in a header")
     url = _endpoint(provider, "userinfo_endpoint")
     headers = {"Authorization": f"Bearer {tokens.access_token}"}
-    return decoded(await fetch(url, settings.discovery_ca_cert, headers), dict, "UserInfo response")
+    status, document = await request(url, settings.discovery_ca_cert, headers)
+    if status in (401, 403):
+        logger.warning(
+            "UserInfo rejects the access token, so the login has only the claims of its ID token: "
+            "provider=%s status=%d",
+            redact_url(settings.discovery_url),
+            status,
+        )
+        return None
+    if status != 200:
+        raise ValueError(f"the response has status {status}")
+    return decoded(document, dict, "UserInfo response")
 
 
 def _client(settings: OidcSettings) -> Any:

@@ -153,6 +153,23 @@ async def test_the_leader_logs_each_login(agent: Guarded, caplog: pytest.LogCapt
     )
 
 
+@pytest.mark.parametrize(
+    ("claims", "missing"), [({}, "email groups"), ({"email": "a", "groups": []}, "")]
+)
+async def test_the_log_names_the_missing_claims_if_no_rule_matches(
+    agent: Guarded, caplog: pytest.LogCaptureFixture, claims: dict[str, Any], missing: str
+) -> None:
+    mappings = {"ClaimMappings": {"email": "mail"}, "ListClaimMappings": {"groups": "teams"}}
+    method = {"Name": "entra", "Type": "jwt", "Config": ISSUER.config | mappings}
+    await agent.ok("PUT acl/auth-method", body=method)
+    rule = {"BindType": "role", "BindName": "r", "Selector": "oncall in list.teams"}
+    await agent.ok("PUT acl/binding-rule", body=rule | {"AuthMethod": "entra"})
+    body = {"AuthMethod": "entra", "BearerToken": signed(sub="id-ada", **claims)}
+    assert await agent.status("POST acl/login", body=body) == 403
+    (line,) = (each for each in caplog.messages if "no binding rule matches" in each)
+    assert line.endswith(f'method=entra subject="id-ada" missing_claims=[{missing}]')
+
+
 async def test_the_rule_for_ci_jobs_admits_one_branch_of_one_repository(
     agent: Guarded, tmp_path: Path
 ) -> None:

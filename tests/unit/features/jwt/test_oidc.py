@@ -22,7 +22,7 @@ from registry.features.jwt.oidc_settings import read_oidc_settings
 from registry.hooks import LoginRefused
 from registry.plugins.browser_login import LoginCallback, LoginStart
 from registry.state.base import ReadOptions
-from registry.testing.command_line import Stub
+from registry.testing.command_line import Stub, StubRequest
 from support.access.guarded import AS_ROOT, ROOT, Guarded
 from support.access.issuer import Issuer
 from support.fixtures.options import Options
@@ -30,6 +30,7 @@ from support.fixtures.options import Options
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 ISSUER = Issuer()
+BOTH_METHODS = ["client_secret_basic", "client_secret_post"]
 SECRET = "the-client-secret"
 REDIRECT = "https://registry.example/ui/oidc/callback"
 CONFIG = {
@@ -215,7 +216,7 @@ async def test_the_secret_goes_only_to_the_provider(
     ):
         await login.finish(config, callback)
     provider.publish()
-    assert dict(parse_qsl(provider.stub.requests[-1].body.decode()))["client_secret"] == SECRET
+    assert dict(parse_qsl(provider.stub.requests[-2].body.decode()))["client_secret"] == SECRET
     await login.finish(config, provider.signs_in(url))
     assert "status 401, invalid_client" in caplog.text
     assert "'sub': 'ada'" in caplog.text
@@ -290,3 +291,43 @@ async def test_only_acl_write_shows_the_client_secret(shared_agent: Guarded) -> 
             with_token(server, reader)
         )
     assert [method.config for method in listed.value] == ["{}", "{}"]
+
+
+@pytest.mark.parametrize("status", [401, 403])
+async def test_a_refusal_of_user_info_means_no_further_claims(
+    provider: Provider, login: OidcLogin, caplog: pytest.LogCaptureFixture, status: int
+) -> None:
+    config = provider.config | {"ClaimMappings": {"team": "team", "mail": "mail"}}
+    callback = provider.signs_in(await login.start(config, START), mail="signed")
+    provider.stub.answer("GET /userinfo", {"sub": "ada", "team": "unverified"}, status)
+    assert (await login.finish(config, callback)).claims.values == {"mail": "signed"}
+    assert f"status={status}" in caplog.text
+
+
+@pytest.mark.parametrize("listed", [None, ["client_secret_post"], BOTH_METHODS])
+@pytest.mark.parametrize("registered", BOTH_METHODS)
+async def test_the_client_authenticates_as_it_is_registered(
+    provider: Provider, listed: list[str] | None, registered: str
+) -> None:
+    provider.publish(token_endpoint_auth_methods_supported=listed)
+    login = OidcLogin(JwtLogin())
+    callback = provider.signs_in(await login.start(provider.config, START))
+    provider.publish()
+    tokens = provider.stub.answers["POST /token"]
+
+    def redeem(request: StubRequest) -> Any:
+        used = ["authorization" in request.headers, b"client_secret=" in request.body]
+        is_right = used == [method == registered for method in BOTH_METHODS]
+        return tokens if is_right else (401, b'{"error": "invalid_client"}')
+
+    provider.stub.answers["POST /token"] = redeem
+    assert (await login.finish(provider.config, callback)).claims.subject == "ada"
+
+
+async def test_a_refused_code_is_sent_only_once(provider: Provider, login: OidcLogin) -> None:
+    callback = provider.signs_in(await login.start(provider.config, START))
+    provider.stub.answer("POST /token", {"error": "invalid_grant"}, 400)
+    provider.stub.requests.clear()
+    with pytest.raises(LoginRefused, match="redeeming the code"):
+        await login.finish(provider.config, callback)
+    assert [request.path for request in provider.stub.requests] == ["/token"]
