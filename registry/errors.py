@@ -235,10 +235,10 @@ class ServersFrozen(NoLeader):
 class TwoLeaders(Unavailable):
     """A manual recovery has split the cluster, so its leaders refuse writes. Nothing was done."""
 
-    def __init__(self, other: str) -> None:
+    def __init__(self, conflict: str) -> None:
         super().__init__(
-            f"writes are refused, because a recovery has split this cluster, and {other} leads "
-            "its other side; stop one side, as `registry status` explains"
+            f"writes are refused, because a recovery has split this cluster, and {conflict}; "
+            "stop one side, as `registry status` explains"
         )
 
 

@@ -59,6 +59,7 @@ from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.rejoin import Rejoin
 from registry.server.cluster.resync import await_resync
 from registry.server.cluster.rivals import Rivals
+from registry.server.cluster.sides import is_of_other_side
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
@@ -206,7 +207,7 @@ def build_server(
         core.driver,
         machine,
         host.recorder,
-        has_rival=lambda: bool(core.rivals.name),
+        has_rival=lambda: bool(core.rivals.conflict),
         on_start=cluster.autopilot.begin,
         first=housekeeping.begin,
         essential=(
@@ -317,7 +318,7 @@ class _Core:
         hold_s = settings.hold_timeout_s
         recorder = host.recorder
         self.network = network = ServerNetwork(
-            settings.network, recorder, self._find_protocol, self._stored_name
+            settings.network, recorder, self._find_protocol, self._stored_name, self._is_foreign
         )
         self.driver = driver = _consensus(settings, store, machine, host, network, rng)
         network.enter_cluster(cluster_identity(machine.reader).id)
@@ -334,10 +335,9 @@ class _Core:
             authenticates=lambda: network.rpc.security.rules.authenticates_acceptors,
             ask=lambda address: self.peers.probe(address, PeersCall(confirmed=True)),
             on_change=partial(machine.topics.publish, frozenset({FREEZE_TOPIC})),
+            silence_gossip=host.gossip.silence,
         )
-        self.proposer = Proposer(
-            driver, machine, self.levels, self.clock, recorder, lambda: self.rivals.name
-        )
+        self.proposer = Proposer(driver, machine, self.levels, self.clock, recorder, self.rivals)
         self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)
         self.datacenters = DatacenterClients(
@@ -374,6 +374,10 @@ class _Core:
         """This server starts or stops refusing requests: wake waiting requests, and drop caches."""
         self.forwarding.leader_changed()
         self.machine.topics.publish(frozenset({ALL, LEADERSHIP}))
+
+    async def _is_foreign(self, address: str) -> bool:
+        answer = await self.peers.probe(address, PeersCall())
+        return is_of_other_side(answer, self.driver.cluster_id)
 
     def _stored_name(self, server_id: str) -> str:
         """Return a server's node name from the catalog, or else its id."""
@@ -539,7 +543,7 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         members=core.members,
         peers=core.peers,
         recorder=core.host.recorder,
-        rival=lambda: core.rivals.name,
+        rival=lambda: core.rivals.conflict,
         plugins=lambda: core.plugins,
         authorize=access.first_step,
         observer=core.host.observer,

@@ -31,7 +31,7 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     members: Members
     peers: Peers
     recorder: Recorder
-    #: Returns the name of another leader of this cluster, or "". Leader tasks pause meanwhile.
+    #: Returns the reason for `TwoLeaders` during a split brain, or "". Leader tasks then pause.
     rival: Callable[[], str]
     #: Returns what plugins contribute now. A reload may change it.
     plugins: Callable[[], ServerPlugins]

@@ -36,6 +36,9 @@ class Gossip(MemberPool, Protocol):
     def is_answered(self) -> bool:
         """Whether any agent of this datacenter has answered a probe in the last seconds."""
 
+    def silence(self, is_silent: bool) -> None:
+        """Stop sending and answering gossip, so that this server seems to be down; or resume."""
+
     def fire(self, name: str, payload: bytes) -> None:
         """Broadcast a user event from another datacenter to the agents of this datacenter."""
 

@@ -23,7 +23,7 @@ RESTART_S = 5.0
 
 
 def names(servers: Sequence[Agent]) -> str:
-    return ", ".join(sorted(each.name for each in servers))
+    return ", ".join(sorted(f"{each.name} at {each.ip}:8300" for each in servers))
 
 
 def leader_of(side: Sequence[Agent]) -> Agent | None:

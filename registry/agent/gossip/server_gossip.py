@@ -40,6 +40,10 @@ class ServerGossip:
         if self._pools.has_started:
             await self._pools.mark_left(name)
 
+    def silence(self, is_silent: bool) -> None:
+        for pool in filter(None, (self._pools.lan, self._pools.wan)):
+            pool.silence(is_silent)
+
     def fire(self, name: str, payload: bytes) -> None:
         if self._pools.has_started:
             self._pools.lan.user_event(PREFIX + name, payload)

@@ -85,14 +85,17 @@ async def two_sides(server: Server, caller: Caller) -> list[Finding]:
     if not (answers := await answers_of_two_sides(server)):
         return []
     sides = sides_of(driver.cluster_id, answers, driver.name_of)
-    leaders = sorted(each.node for each in answers.values() if each.leads)
+    leaders = sorted(f"{each.node} at {address}" for address, each in answers.items() if each.leads)
     found = "The servers run as two clusters with separate data"
     if len(leaders) > 1:
         found = f"There are two leaders, {' and '.join(leaders)}"
-        if server.rivals.name:
-            found += f", so {caller.agent.node_name} refuses writes until one side is stopped"
+    if conflict := server.rivals.conflict:
+        found += (
+            f". {caller.agent.node_name} refuses writes until one side is stopped, "
+            f"because {conflict}"
+        )
     finding = Finding(
-        severity="critical" if len(leaders) > 1 else "warning",
+        severity="critical" if conflict or len(leaders) > 1 else "warning",
         text=f"{found}. The sides are ({sides.own}) and ({sides.other}).",
         remedy="Run `registry snapshot save -stale` on both sides, and choose one. "
         f"{how_to_keep(sides.own, sides.other)} {how_to_keep(sides.other, sides.own)}",

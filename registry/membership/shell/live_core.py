@@ -32,6 +32,8 @@ class LiveCore:
         #: Wakes the loop. Set it when the core has new input.
         self.wake = asyncio.Event()
         self.left = asyncio.Event()
+        #: While true, the pool neither sends nor receives, as in a network partition.
+        self.is_silent = False
         #: The task group for streams and file writes. None while the loop is not running.
         self.group: asyncio.TaskGroup | None = None
         self._tasks: set[asyncio.Task[None]] = set()

@@ -132,6 +132,12 @@ class GossipPool:
         self._listeners.close()
         self._files.close()
 
+    def silence(self, is_silent: bool) -> None:
+        """Stop sending and receiving, so that other members declare this one dead; or resume."""
+        if is_silent and not self._live.is_silent:
+            self._log.warning("gossip is paused, so that another agent can have this one's name")
+        self._live.is_silent = is_silent
+
     # The loop.
 
     async def _loop(self) -> None:
@@ -146,7 +152,7 @@ class GossipPool:
             while taken := self._inbox.take(1):
                 data, source = taken[0]
                 metrics.count("memberlist.udp.received", len(data))
-                if self.settings.allows(source[0]):
+                if self.settings.allows(source[0]) and not self._live.is_silent:
                     core.receive_packet(data, source, now)
                 if now_ms() - now >= _STEP_MS:
                     break
@@ -167,7 +173,7 @@ class GossipPool:
     def _perform(self, output: PoolOutput) -> None:
         match output:
             case SendPacket(address, data):
-                if self._inbox.send(data, address):
+                if not self._live.is_silent and self._inbox.send(data, address):
                     self._live.metrics.count("memberlist.udp.sent", len(data))
             case OpenStream():
                 self._live.spawn(self._streams.exchange(output))

@@ -90,7 +90,7 @@ class Streams:
         self, accepted: Accepted, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self._live.metrics.count("memberlist.tcp.accept")
-        is_allowed = self._live.settings.allows(accepted.peer[0])
+        is_allowed = self._live.settings.allows(accepted.peer[0]) and not self._live.is_silent
         if is_allowed and (task := self._live.spawn(self._serve(accepted, reader, writer))):
             # Close in a callback: if the task is cancelled before it starts, a `finally` in
             # `_serve` would never run.
@@ -203,6 +203,8 @@ class Streams:
         return False
 
     async def _ask(self, request: OpenStream) -> StreamResult:
+        if self._live.is_silent:
+            return NoReply("gossip is paused")
         try:
             async with asyncio.timeout(request.timeout_ms / 1000), outgoing_slots("gossip"):
                 reply = await exchange_message(

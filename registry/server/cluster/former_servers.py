@@ -1,4 +1,4 @@
-"""The file that lists the servers which a manual recovery has left out.
+"""The file that lists the servers which a manual recovery has left out, or has moved.
 
 They are in neither the new Raft configuration nor, after a long outage, in gossip. With this list,
 the recovered leader still finds a leader among them (`registry.server.cluster.rivals`).
@@ -6,7 +6,7 @@ the recovered leader still finds a leader among them (`registry.server.cluster.r
 
 import logging
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -27,9 +27,15 @@ class FormerServers(msgspec.Struct, frozen=True):
     servers: tuple[Peer, ...] = ()
     #: The Unix time of the recovery.
     recovered_at_s: float = 0.0
+    #: The former addresses of the servers that were recovered at another address. Their disks may
+    #: be copies. These never expire, because an original proves itself by its id.
+    originals: tuple[Peer, ...] = ()
+
+    def is_recent(self) -> bool:
+        return time.time() < self.recovered_at_s + _KEPT_S
 
     def current(self) -> tuple[Peer, ...]:
-        return self.servers if time.time() < self.recovered_at_s + _KEPT_S else ()
+        return self.servers if self.is_recent() else ()
 
 
 def read_former_servers(directory: Path) -> FormerServers:
@@ -43,9 +49,15 @@ def read_former_servers(directory: Path) -> FormerServers:
     return FormerServers()
 
 
-def add_former_servers(directory: Path, before: Iterable[Peer], after: Iterable[Peer]) -> None:
-    """Add the servers that a recovery leaves out, also if it is a repeated recovery. Blocks."""
-    kept = {each.id for each in after}
-    known = {each.id: each for each in (*read_former_servers(directory).current(), *before)}
-    former = FormerServers(tuple(it for it in known.values() if it.id not in kept), time.time())
+def add_former_servers(directory: Path, before: Sequence[Peer], after: Iterable[Peer]) -> None:
+    """Add the servers that a recovery leaves out or moves, also if it is repeated. Blocks."""
+    kept = {each.id: each.address for each in after}
+    earlier = read_former_servers(directory)
+    known = {each.id: each for each in (*earlier.current(), *before)}
+    places = {(each.id, each.address): each for each in (*earlier.originals, *before)}
+    former = FormerServers(
+        tuple(server for server in known.values() if server.id not in kept),
+        time.time(),
+        tuple(each for each in places.values() if kept.get(each.id, each.address) != each.address),
+    )
     replace_private_file(directory / _FILE, msgspec.json.encode(former))

@@ -8,7 +8,7 @@ from registry.calls.cluster import PeersAnswer
 
 
 class Sides(msgspec.Struct, frozen=True):
-    """The names of the servers on this server's side, and of all others. Each is one text."""
+    """The servers on this server's side, and all others. Each is one text, with their addresses."""
 
     own: str
     other: str
@@ -27,14 +27,16 @@ def sides_of(
     The old side still lists the recovered servers. So a server that has not answered belongs to
     the side with the highest term that lists it.
     """
-    found: dict[str, tuple[str, str]] = {}  # address -> name, cluster id
+    found: dict[str, tuple[str, str]] = {}  # address -> name or "", cluster id
     for answer in sorted(answers.values(), key=lambda each: each.term):
         for peer in answer.peers:
             name = name_of(peer.id)
-            found[peer.address] = peer.address if name == peer.id else name, answer.cluster_id
+            found[peer.address] = "" if name == peer.id else name, answer.cluster_id
     found |= {at: (each.node, each.cluster_id) for at, each in answers.items() if each.peers}
-    own = {name for name, cluster in found.values() if cluster == cluster_id}
-    other = {name for name, cluster in found.values() if cluster != cluster_id}
+    # A copy has the name of its original, so only the address tells them apart.
+    shown = {f"{name} at {at}" if name else at: cluster for at, (name, cluster) in found.items()}
+    own = [server for server, cluster in shown.items() if cluster == cluster_id]
+    other = [server for server, cluster in shown.items() if cluster != cluster_id]
     return Sides(", ".join(sorted(own)), ", ".join(sorted(other)))
 
 

@@ -53,6 +53,10 @@ class AddressBook:
         found = (self.connected_address(server_id), gossiped, self._configured.get(server_id))
         return list(dict.fromkeys(address for address in found if address))
 
+    def has_moved_to(self, server_id: str, address: str) -> bool:
+        """Whether the Raft configuration lists the server at another address than this one."""
+        return self._configured.get(server_id, address) != address
+
     def connected_address(self, server_id: str) -> str:
         """The address of the open connection to the server, or "" if there is none."""
         return self._connected.get(server_id, [""])[-1]

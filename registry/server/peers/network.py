@@ -18,7 +18,7 @@ from registry.server.peers.addresses import AddressBook
 from registry.server.peers.fair_calls import classify
 from registry.server.peers.members import server_of
 from registry.server.peers.peer_authenticator import PeerAuthenticator
-from registry.server.peers.raft_transport import RpcTransport, wrong_server
+from registry.server.peers.raft_transport import IsForeign, RpcTransport, wrong_server
 from registry.state.level import announced_level
 from registry.values.members import Member, MemberStatus
 from registry.values.reporting.publisher import Publisher
@@ -56,6 +56,7 @@ class ServerNetwork:
         recorder: Recorder,
         find_protocol: FindProtocol = lambda first_byte: None,
         stored_name: Callable[[str], str] = str,
+        is_foreign: IsForeign | None = None,
     ) -> None:
         self.settings = settings
         self.hello = Hello(
@@ -70,7 +71,7 @@ class ServerNetwork:
         #: For requests to other servers. Raft has its own connections.
         self.pool = Pool(self.hello, settings.pool)
         raft_settings = replace(settings.pool, backoff_max_s=RAFT_BACKOFF_MAX_S)
-        self.transport = RpcTransport(self.hello, self.addresses, raft_settings)
+        self.transport = RpcTransport(self.hello, self.addresses, raft_settings, is_foreign)
         self._authenticator = PeerAuthenticator(settings.server_id, self.addresses, self.pool)
         #: Publishes the greeting of each caller, even if the caller is then refused.
         self.hellos = Publisher[Hello]()

@@ -9,22 +9,22 @@ probes it first. It also reports a peer whose process has ended: such a peer clo
 and refuses new ones, unlike a peer that is cut off or stuck.
 
 A peer is known by its id. `registry.server.peers.addresses` knows its address; when that changes,
-the link moves to the new address at once. If another server answers there, the peer counts as
-unreachable. Messages are accepted only from callers whose identity was checked
-(`peer_authenticator`).
+the link moves to the new address at once. If another server answers there, or a recovered copy
+of the peer, the peer counts as unreachable. Messages are accepted only from callers whose identity
+was checked (`peer_authenticator`).
 """
 
 import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 import msgspec
 
-from registry.errors import TooLarge, Unreachable
+from registry.errors import RegistryError, TooLarge, Unreachable
 from registry.raft.messages import AnyMessage, Configuration
 from registry.rpc.caller import RemoteClient
 from registry.rpc.connection import Connection, Declined, HandshakeFailed, NoGreeting, dial
@@ -49,6 +49,9 @@ BYTES_MAX = 64 << 20
 
 #: A peer that has announced its stop is logged as unreachable only after this time.
 RETURN_S = 60.0
+
+#: Asks the server at an address whether it has the data of another cluster.
+IsForeign = Callable[[str], Awaitable[bool]]
 
 
 @dataclass(eq=False)
@@ -130,11 +133,18 @@ class _Link:
 class RpcTransport:
     """Implements `registry.raft.shell.parts.Transport`. `run` owns the links."""
 
-    def __init__(self, hello: Hello, addresses: AddressBook, settings: RpcPoolSettings) -> None:
+    def __init__(
+        self,
+        hello: Hello,
+        addresses: AddressBook,
+        settings: RpcPoolSettings,
+        is_foreign: IsForeign | None,
+    ) -> None:
         """`settings` apply to the connections to peers."""
         self._hello = hello
         self._addresses = addresses
         self._settings = settings
+        self._is_foreign = is_foreign
         self._pool = Pool(hello, settings, dial_peer=self._dial)  # its keys are peer ids
         self.nonces = Nonces()
         #: Publishes each message from a verified peer.
@@ -272,6 +282,7 @@ class RpcTransport:
         failure: Unreachable | None = None
         for address in self._addresses.addresses_of(peer) or [""]:
             try:
+                await self._validate_move(address, peer)
                 connection = await self._dial_address(address, peer)
             except Unreachable as error:
                 failure = failure or error
@@ -287,6 +298,24 @@ class RpcTransport:
         assert failure is not None, "at least one address was tried"
         self._report(peer, failure)
         raise failure
+
+    async def _validate_move(self, address: str, peer: str) -> None:
+        """Raise `Unreachable` if a new address has a recovered copy of the peer (R-60).
+
+        The copy has the peer's id. With a connection to it, the leader would store its address, and
+        nobody would dial the original again.
+        """
+        if self._is_foreign is None or not self._addresses.has_moved_to(peer, address):
+            return
+        try:
+            async with asyncio.timeout(self._settings.connect_timeout_s):
+                is_foreign = await self._is_foreign(address)
+        except Unreachable:
+            raise
+        except (RegistryError, TimeoutError) as error:
+            raise Unreachable(address, str(error) or "timed out") from error
+        if is_foreign:
+            raise Declined(address, "the server there belongs to another cluster")
 
     async def _dial_address(self, address: str, peer: str) -> Connection:
         nonce = self.nonces.issue(peer)

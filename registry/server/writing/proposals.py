@@ -13,6 +13,7 @@ from typing import Any, Final
 from registry.errors import ServersFrozen, TwoLeaders
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.clocks import LeaderClock
+from registry.server.cluster.rivals import Rivals
 from registry.server.consensus import Consensus
 from registry.server.writing.decision import Facts, Step, decide
 from registry.server.writing.large_nodes import is_large, propose_in_groups
@@ -61,10 +62,9 @@ class Proposer:
         levels: FeatureLevels,
         clock: LeaderClock,
         recorder: Recorder,
-        rival: Callable[[], str],
+        rivals: Rivals,
     ) -> None:
-        """`rival` returns the name of another leader of this cluster, or ""."""
-        self._rival = rival
+        self._rivals = rivals
         self._consensus = consensus
         self._machine = machine
         self._levels = levels
@@ -94,12 +94,14 @@ class Proposer:
         """
         began_s = time.perf_counter()
         need = needed_level(command)
+        if not isinstance(command, _FOR_READS):
+            await self._rivals.wait_for_first_round()
         for step in decide(self._facts(command, need)):
             match step:
                 case Step.REFUSE_AS_FROZEN:
                     raise ServersFrozen()
                 case Step.REFUSE_AS_SPLIT:
-                    raise TwoLeaders(self._rival())
+                    raise TwoLeaders(self._rivals.conflict)
                 case Step.REACH_WRITING_LEVEL:
                     await self.reach_writing_level()
                 case Step.CHECK_NEEDED_LEVEL:
@@ -127,7 +129,7 @@ class Proposer:
     def _facts(self, command: Command, need: Need) -> Facts:
         return Facts(
             is_frozen=self._machine.freeze.is_on and type(command) is not SetFreeze,
-            has_rival=bool(self._rival()) and not isinstance(command, _FOR_READS),
+            has_rival=bool(self._rivals.conflict) and not isinstance(command, _FOR_READS),
             may_lack_writing_level=not self._levels.has_writing_level,
             needs_level=need.level > 1,
             is_large=isinstance(command, _NODE_COMMANDS)

@@ -47,12 +47,13 @@ async def first_round(
         authenticates=lambda: has_key,
         ask=ask,
         on_change=Mock(),
+        silence_gossip=Mock(),
     )
     with pytest.MonkeyPatch.context() as patch, suppress(asyncio.CancelledError):
         pause = AsyncMock(side_effect=asyncio.CancelledError)
         patch.setattr("registry.server.cluster.rivals.is_set_within", pause)
         await rivals.run()
-    return ask.called, bool(rivals.name)
+    return ask.called, bool(rivals.conflict)
 
 
 CASES = {
