@@ -171,9 +171,7 @@ def _plan(
     changes = _policy_changes(client, declared)
     in_grace = _in_grace(wanted, existing, grace_s)
     former = {
-        secret: token
-        for secret, token in outdated.items()
-        if secret not in wanted and token["Description"] in in_grace
+        secret: token for secret, token in outdated.items() if token["Description"] in in_grace
     }
     spared = _used_by_agents(client, former)
     kept = dict(existing)
@@ -270,7 +268,7 @@ def _read_secrets(declared: Sequence[_Declared]) -> dict[str, _Declared]:
 def _outdated_tokens(
     wanted: Mapping[str, _Declared], existing: Mapping[str, Fields]
 ) -> dict[str, Fields]:
-    """Return this command's tokens whose declared secret or name has changed, keyed by secret.
+    """Return this command's tokens whose declared secret has changed, keyed by secret.
 
     Raises `CommandError` if a wanted secret belongs to another token.
     """
@@ -282,12 +280,12 @@ def _outdated_tokens(
         name = _declared_name(token, secret, by_accessor)
         if name and wanted_secrets.get(name) == secret:
             continue
-        if taken := wanted.get(accessor) or (None if name else wanted.get(secret)):
+        if taken := wanted.get(accessor) or wanted.get(secret):
             raise CommandError(
                 f"The token {accessor} already uses the UUID in {taken.secret_file}. "
                 "Write a new UUID to that file, or delete that token"
             )
-        if name in wanted_secrets or secret in wanted:
+        if name in wanted_secrets:
             outdated[secret] = token
     return outdated
 

@@ -205,11 +205,22 @@ def may_read(admin: Client, secret: str, key: str) -> bool:
 
 def test_a_declared_token_gets_its_rules(cli: RunCommand, admin: Client) -> None:
     secret = new_secret()
-    for name, key in (("first", "a"), ("first", "b"), ("renamed", "c")):
+    for name, key in (("first", "a"), ("first", "b")):
         declare(name, key, secret)
         assert cli(*ENSURE, "tokens.json").status == 0
         assert [each for each in "abc" if may_read(admin, secret, each)] == [key]
-    assert cli(*ENSURE, "tokens.json").out == "The tokens exist: renamed\n"
+    assert cli(*ENSURE, "tokens.json").out == "The tokens exist: first\n"
+
+
+def test_another_tokens_secret_gets_no_new_rules(cli: RunCommand, admin: Client) -> None:
+    secret = new_secret()
+    declare("owner", "a", secret)
+    cli(*ENSURE, "tokens.json")
+    declare("copied", "b", secret)
+    done = cli(*ENSURE, "tokens.json")
+    assert done.status == 1
+    assert "already uses the UUID in secret" in done.err
+    assert [each for each in "ab" if may_read(admin, secret, each)] == ["a"]
 
 
 def test_a_new_secret_ends_the_former_one(cli: RunCommand, admin: Client) -> None:
@@ -305,9 +316,9 @@ def test_each_name_needs_its_own_secret(cli: RunCommand, admin: Client) -> None:
     one = new_secret()
     two = new_secret()
     assert ensure_pair(one, one) == "x and y hold the same secret. Give each token its own\n"
-    for secrets in ((one, two), (two, one)):
-        assert ensure_pair(*secrets) == ""
-        assert [tokens_by_secret(admin)[each]["Description"] for each in secrets] == ["x", "y"]
+    assert ensure_pair(one, two) == ""
+    assert "already uses the UUID" in ensure_pair(two, one)
+    assert [tokens_by_secret(admin)[each]["Description"] for each in (one, two)] == ["x", "y"]
 
 
 @pytest.mark.slow
