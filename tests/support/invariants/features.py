@@ -1,6 +1,7 @@
 """What must hold for the tables of the smaller features."""
 
 from collections import Counter
+from itertools import zip_longest
 
 from registry.features.console.state import availability, times
 from registry.features.kv.versions import storage as kv_versions
@@ -79,7 +80,18 @@ def _assert_versions(reader: Reader, heads: dict[bytes, kv_versions.Head]) -> No
         for key, head in heads.items()
         for it in head.moments
     }
-    assert_keys(reader, kv_versions.VERSIONS, owners)
+    # A gap has no version. It has no size either: in its head, or in the row of its successor.
+    gaps = {
+        kv_versions.version_row(key, moment.index)
+        for key, head in heads.items()
+        for moment, successor in zip_longest(head.moments, head.moments[1:])
+        if (
+            reader.get(kv_versions.QUEUE + encode_u64(successor.index) + key) == encode_u64(0)
+            if successor
+            else head.is_closed
+        )
+    }
+    assert_keys(reader, kv_versions.VERSIONS, owners.keys() - gaps)
     versions = (
         (row, kv_versions._decode_version(raw))
         for row, raw in rows_under(reader, kv_versions.VERSIONS)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from registry.features.kv.versions.recording import (
+    CLOSING_LEVEL,
     WORK_TOPIC,
     SetVersioning,
     TidyVersions,
@@ -15,6 +16,7 @@ from registry.features.kv.versions.storage import HEADS, Limits, Status, rows_fr
 from registry.runtime.tasks import is_set_within
 from registry.runtime.wall_clock import ExpiryTimer, now_ms
 from registry.server.host import ReplicatedState, try_write
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.kv_versions import KvVersions
 from registry.values.text.durations import MILLISECOND
@@ -72,16 +74,17 @@ async def tidy(state: ReplicatedState, setting: KvVersions) -> None:
 
 
 def _warn_of_losses(reader: Reader, wanted: SetVersioning) -> None:
-    """Warn about the versions that a new setting will delete, in case the setting has a typo."""
+    """Warn about the versions that a new setting will lose, in case the setting has a typo."""
     status = status_of(reader)
-    if status.removed:  # the command only continues an earlier deletion
+    if status.removed:  # the command only continues earlier work
         return
     for each in status.prefixes:
         is_kept = each.name.startswith(wanted.prefixes)
         if not is_kept and any(rows_from(reader, HEADS, each.name, b"", limit=1)):
             logger.warning(
-                "deleting versions of keys, because kv_versions.prefixes on this leader lacks "
+                "%s versions of keys, because kv_versions.prefixes on this leader lacks "
                 'their prefix: prefix="%s"',
+                "no longer recording" if state_level(reader) >= CLOSING_LEVEL else "deleting",
                 each.name.decode("utf-8", "surrogateescape"),
             )
     old = status.limits

@@ -103,15 +103,18 @@ class _KeysQuery[T = object](Query[T], frozen=True, kw_only=True):
         found = histories.below(self.key)
         return (each for each in found if permissions.allows("key", each.key, "read"))
 
-    def _refusal(self, reader: Reader, histories: Histories, point: Point) -> Refused | None:
+    def _refusal(
+        self, reader: Reader, histories: Histories, point: Point, *, needs_present: bool
+    ) -> Refused | None:
         """Return a refusal if the recorded history does not cover `point`, else None."""
-        if not histories.status.covers(self.key):
+        history = None if self.is_prefix else histories.of(self.key)
+        was_recorded = history is not None and history.was_recorded(point)
+        if not histories.status.covers(self.key) and (needs_present or not was_recorded):
             remedy = "add its prefix to the servers' setting kv_versions.prefixes"
             return Refused(f"no versions are kept of {quote(self.key)}: {remedy}", "bad-request")
         if refused := _future_refusal(reader, point):
             return refused
-        history = None if self.is_prefix else histories.of(self.key)
-        if history is not None and history.index_at(point) is not None:
+        if was_recorded:
             return None
         if (since := histories.status.complete_since(self.key)) is None:
             text = f"the keys of {quote(self.key)} are still being copied: retry soon"
@@ -175,7 +178,7 @@ class FindVersion(
         # `authorize` skips this check if `is_prefix` is set, which a rogue agent could do.
         permissions.validate("key", self.key, "read")
         histories = Histories(reader)
-        if refused := self._refusal(reader, histories, self.at):
+        if refused := self._refusal(reader, histories, self.at, needs_present=False):
             return 0, refused
         history = histories.of(self.key)
         found = _existing(permissions, history, history.index_at(self.at)) if history else None
@@ -200,7 +203,7 @@ class CompareVersions(
         self, permissions: Permissions, reader: Reader
     ) -> tuple[int, DifferencePage | Refused]:
         histories = Histories(reader)
-        if refused := self._refusal(reader, histories, self.before):
+        if refused := self._refusal(reader, histories, self.before, needs_present=True):
             return 0, refused
         page = _Page[Difference](KEYS_MAX)
         for history in self._readable(permissions, histories):
@@ -255,11 +258,14 @@ def _is_same(old: Revision | Unknown | None, new: Revision | Unknown | None) -> 
 def _existing(
     permissions: Permissions, history: KeyHistory, index: int | Unknown | None
 ) -> Revision | Unknown | None:
-    """Load the version that `index_at` has found. Return None if the key did not exist then."""
+    """Load the version that `index_at` has found. Return None if the key did not exist then.
+
+    A gap that lasts while its prefix is versioned means that too: a key would have got a version.
+    """
     if not isinstance(index, int):
         return index
     found = _revision(permissions, history, index)
-    return None if isinstance(found, Revision) and found.version.is_deletion else found
+    return None if found is UNKNOWN or found.version.is_deletion else found
 
 
 def _revision(permissions: Permissions, history: KeyHistory, index: int) -> Revision | Unknown:

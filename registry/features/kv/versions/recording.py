@@ -1,7 +1,7 @@
 """Records a version whenever a command changes a key, and enforces the limits on versions.
 
 Work that grows with the number of keys is done in pieces: copying the existing keys of a new
-prefix, dropping the versions of a removed one, deleting a tree, and trimming. The command that
+prefix, closing the histories of a removed one, deleting a tree, and trimming. The command that
 causes it does the first piece, and the leader proposes `TidyVersions` for the others.
 
 `apply` depends on the constants here, so changing any of them needs a new feature level.
@@ -42,6 +42,7 @@ from registry.state.acl.declarations import servers_only
 from registry.state.authors import author_of
 from registry.state.base import Command, Event, Listener, Transaction
 from registry.state.kv import ENTRIES, KvEntry, decode_entry, get_entry
+from registry.state.level import state_level
 from registry.state.tables import rows_under
 from registry.state.topics import feed_topic
 from registry.storage.keys import decode_u64, encode_u64
@@ -61,6 +62,9 @@ _DROPPED_PER_WRITE: Final = 4
 #: truncated here, because another agent could send them.
 _REASON_MAX: Final = 1024
 
+#: The feature level from which the versions of a removed prefix stay until they expire.
+CLOSING_LEVEL: Final = 8
+
 #: Wakes the leader's cleanup task when its next work may be due earlier than planned.
 WORK_TOPIC: Final = feed_topic("versions")
 
@@ -79,9 +83,9 @@ def after_command(tx: Transaction) -> None:
 class SetVersioning(Command[None], tag="versions-set", frozen=True, kw_only=True):
     """Set the prefixes and limits of versioning, and start the resulting copying or cleanup.
 
-    The versions of the keys that no prefix covers any more are dropped. Until they are gone, the
-    command does not change the settings, because a prefix that is added again would have gaps in
-    its history.
+    The histories of the keys that no prefix covers any more are closed; below `CLOSING_LEVEL`, they
+    are dropped. Until that is done, the command does not change the settings, because a prefix that
+    is added again would have unmarked gaps in its history.
     """
 
     prefixes: Annotated[tuple[bytes, ...], Bound(max_length=PREFIXES_MAX)] = (DEFAULT_PREFIX,)
@@ -99,7 +103,8 @@ class SetVersioning(Command[None], tag="versions-set", frozen=True, kw_only=True
         writer = _Writer.of(tx)
         if not writer.status.removed:
             writer.status.limits = self.limits
-            writer.set_prefixes(self.prefixes)
+            stop = Moment(tx.index, tx.now_ms) if state_level(tx) >= CLOSING_LEVEL else None
+            writer.set_prefixes(self.prefixes, stop)
             tx.events.append(Event("versions", "changed"))
         writer.tidy(tx)
 
@@ -162,14 +167,16 @@ def next_work_ms(reader: Reader) -> int | None:
     is_copying = any(each.since is None for each in status.prefixes)
     if is_copying or status.removed or any(rows_under(reader, TREES, limit=1)):
         return 0
-    for row, _ in rows_from(reader, QUEUE, b"", encode_u64(status.queue_start), 1):
-        return _due_ms(status, row, get_head(reader, row[8:]))
+    for row, size in rows_from(reader, QUEUE, b"", encode_u64(status.queue_start), 1):
+        return _due_ms(status, row, decode_u64(size), get_head(reader, row[8:]))
     return None
 
 
-def _due_ms(status: Status, row: bytes, head: Head | None) -> int:
+def _due_ms(status: Status, row: bytes, size_bytes: int, head: Head | None) -> int:
     """Return when the version at the front of the queue must be dropped."""
     if head is None or not _is_oldest(row, head) or status.replaced_bytes > status.limits.bytes_max:
+        return 0
+    if not size_bytes:  # a gap, whose end was noticed late; it would hold up the rows behind it
         return 0
     return head.moments[1].time_ms + status.limits.age_ms_max
 
@@ -230,9 +237,9 @@ class _Writer:
     def save(self, tx: Transaction) -> None:
         STATUS.put(tx, self.status, "all")
 
-    def set_prefixes(self, names: tuple[bytes, ...]) -> None:
+    def set_prefixes(self, names: tuple[bytes, ...], stop: Moment | None) -> None:
         status = self.status
-        status.removed += [Prefix(name) for name in self.names if name not in names]
+        status.removed += [Prefix(name, stop) for name in self.names if name not in names]
         status.prefixes = [each for each in status.prefixes if each.name in names]
         status.prefixes += [Prefix(name) for name in sorted({*names} - {*self.names})]
         self.names = tuple(each.name for each in status.prefixes)
@@ -279,16 +286,41 @@ class _Writer:
             tx.put(HEADS + key, encode(head))
 
     def current_head(self, tx: Transaction, key: bytes) -> Head | None:
-        """Return a key's `Head` with any pending tree deletion added. The caller must store it."""
-        head = get_head(tx, key)
-        if head is not None and (deletion := missing_deletion(self.trees, key, head)):
+        """Return a key's `Head` with a pending tree deletion or gap added. The caller stores it."""
+        if (head := get_head(tx, key)) is None:
+            return None
+        stop = self.status.stopped_at(key)
+        deletion = missing_deletion(self.trees, key, head)
+        if deletion and (stop is None or deletion.index < stop.index):
             self._append(tx, key, head, deletion, None)
+        if stop and not head.is_closed:
+            self._close(tx, key, head, stop)
         return head
+
+    def _close(self, tx: Transaction, key: bytes, head: Head, stop: Moment) -> None:
+        self._enqueue_last(tx, key, head, stop.index)
+        head.moments.append(stop)
+        head.last_bytes = 0
+        head.is_deleted = True
+        tx.delete(LIVE + key)
+
+    def _reopen(self, tx: Transaction, key: bytes, head: Head, value: bytes) -> None:
+        """Remove the last gap, because the key has not changed in it."""
+        row = encode_u64(head.moments.pop().index) + key
+        head.last_bytes = decode_u64(tx.get(QUEUE + row) or b"")
+        self._dequeue(tx, row)
+        head.is_deleted = False
+        tx.put(LIVE + key, b"")
+        if head.erased_until > (index := head.moments[-1].index):  # it was purged meanwhile
+            head.erased_until = index
+            tx.put(VALUES + version_row(key, index), encode(value))
 
     def _with_entry(
         self, tx: Transaction, key: bytes, head: Head | None, entry: KvEntry
     ) -> Head | None:
         """Add the stored `entry` as a version, if it was written before versioning began."""
+        if head is not None and head.is_closed and head.moments[-2].index == entry.modify_index:
+            self._reopen(tx, key, head, entry.value)
         is_known = head is not None and head.moments[-1].index >= entry.modify_index
         if is_known or entry.modify_index >= tx.index:
             return head
@@ -304,11 +336,7 @@ class _Writer:
         if head is None:
             head = Head([], moment, is_deleted=True)
         else:
-            if not status.replaced_bytes or new.index < status.queue_start:
-                status.queue_start = min(status.queue_start, new.index)
-                tx.touch(WORK_TOPIC)
-            tx.put(QUEUE + encode_u64(new.index) + key, encode_u64(head.last_bytes))
-            status.replaced_bytes += head.last_bytes
+            self._enqueue_last(tx, key, head, new.index)
         row = version_row(key, new.index)
         raw = encode(new)
         tx.put(VERSIONS + row, raw)
@@ -323,6 +351,15 @@ class _Writer:
         for _ in range(min(len(head.moments) - status.limits.versions_max, _DROPPED_PER_WRITE)):
             self._drop_oldest(tx, key, head)
         return head
+
+    def _enqueue_last(self, tx: Transaction, key: bytes, head: Head, index: int) -> None:
+        """Let the key's last version expire, because it is replaced at `index`."""
+        status = self.status
+        if not status.replaced_bytes or index < status.queue_start:
+            status.queue_start = min(status.queue_start, index)
+            tx.touch(WORK_TOPIC)
+        tx.put(QUEUE + encode_u64(index) + key, encode_u64(head.last_bytes))
+        status.replaced_bytes += head.last_bytes
 
     def _drop_oldest(self, tx: Transaction, key: bytes, head: Head) -> None:
         row = version_row(key, head.moments.pop(0).index)
@@ -354,7 +391,8 @@ class _Writer:
         elif copied is not None:
             self._copy(tx, copied)
         elif self.status.removed:
-            self._drop_removed(tx, self.status.removed[0])
+            removed = self.status.removed[0]
+            (self._close_removed if removed.since else self._drop_removed)(tx, removed)
         else:
             self._trim(tx, PIECE)
         tx.touch(WORK_TOPIC)
@@ -387,6 +425,15 @@ class _Writer:
         prefix.since = Moment(tx.index, tx.now_ms)
         prefix.next_key = b""
 
+    def _close_removed(self, tx: Transaction, prefix: Prefix) -> None:
+        keys = [key for key, _ in rows_from(tx, HEADS, prefix.name, prefix.next_key, PIECE + 1)]
+        for key in keys[:PIECE]:
+            tx.put(HEADS + key, encode(self.current_head(tx, key)))
+        if len(keys) > PIECE:
+            prefix.next_key = keys[-1]
+        else:
+            self.status.removed.remove(prefix)
+
     def _drop_removed(self, tx: Transaction, prefix: Prefix) -> None:
         room = PIECE
         for key, raw in rows_from(tx, HEADS, prefix.name, prefix.next_key):
@@ -406,19 +453,20 @@ class _Writer:
     def _trim(self, tx: Transaction, room: int) -> None:
         """Drop replaced versions, oldest first, until the limits of age and total size are met."""
         status = self.status
-        for row, _ in rows_from(tx, QUEUE, b"", encode_u64(status.queue_start), room):
+        for row, size in rows_from(tx, QUEUE, b"", encode_u64(status.queue_start), room):
             key = row[8:]
             status.queue_start = decode_u64(row[:8])
             head = get_head(tx, key)
-            if _due_ms(status, row, head) > tx.now_ms:
+            if _due_ms(status, row, decode_u64(size), head) > tx.now_ms:
                 return
             if head is None or not _is_oldest(row, head):
                 self._dequeue(tx, row)
                 continue
             self._drop_oldest(tx, key, head)
-            # If the key's only remaining version is its deletion, drop that too.
+            # If the key's only remaining version is its deletion or a gap, drop that too.
             if head.is_deleted and len(head.moments) == 1:
-                status.forgotten = max(status.forgotten, head.moments[0])
+                if not head.is_closed:
+                    status.forgotten = max(status.forgotten, head.moments[0])
                 self._drop_oldest(tx, key, head)
             else:
                 tx.put(HEADS + key, encode(head))

@@ -12,6 +12,9 @@ The current value of a key is a version too. So a tree can be deleted without co
 command leaves a `TreeDeletion`, and the leader adds the version to each key later. Until then,
 `KeyHistory` adds it for readers.
 
+When a key is no longer versioned, its history is *closed* with a *gap*: a moment without a
+`Version`. The gap replaces the last version, which then expires like any other.
+
 A read never guesses. If the versions do not tell what a key held, the answer is `UNKNOWN`.
 """
 
@@ -84,6 +87,11 @@ class Head(msgspec.Struct, array_like=True):
     is_deleted: bool = False
     erased_until: int = 0  # the values of versions with a lower index are erased
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether the last moment is a gap. Only a gap has no size, and it counts as deleted."""
+        return not self.last_bytes
+
 
 class TreeDeletion(msgspec.Struct, array_like=True):
     """A tree deletion in progress. It is not yet recorded for the keys from `next_key` on."""
@@ -96,12 +104,13 @@ class TreeDeletion(msgspec.Struct, array_like=True):
 class Prefix(msgspec.Struct, array_like=True):
     """A prefix whose keys are versioned since the moment `since`.
 
-    `since` is None while the values of its existing keys are still being copied into versions.
+    `since` is None while the values of its existing keys are still being copied into versions. In
+    `Status.removed`, it is the moment of the removal; None if that was before feature level 8.
     """
 
     name: bytes
     since: Moment | None = None
-    next_key: bytes = b""  # the next key to copy or, after the prefix was removed, to drop
+    next_key: bytes = b""  # the next key to copy or, after the prefix was removed, to close
 
 
 class Limits(msgspec.Struct, frozen=True, array_like=True):
@@ -118,7 +127,7 @@ class Limits(msgspec.Struct, frozen=True, array_like=True):
 
 class Status(msgspec.Struct, array_like=True):
     prefixes: list[Prefix] = []
-    removed: list[Prefix] = []  # former prefixes, whose versions are being dropped
+    removed: list[Prefix] = []  # former prefixes, whose histories are being closed or dropped
     limits: Limits = Limits()
     replaced_bytes: int = 0
     #: When the most recently forgotten key was deleted. A deleted key is forgotten once all its
@@ -129,6 +138,11 @@ class Status(msgspec.Struct, array_like=True):
 
     def covers(self, key: bytes) -> bool:
         return any(key.startswith(each.name) for each in self.prefixes)
+
+    def stopped_at(self, key: bytes) -> Moment | None:
+        """Return when the key lost its last prefix, while histories are still being closed."""
+        stop = next((each.since for each in self.removed if key.startswith(each.name)), None)
+        return None if stop is None or self.covers(key) else stop
 
     def overlaps(self, prefix: bytes) -> bool:
         return self.covers(prefix) or any(each.name.startswith(prefix) for each in self.prefixes)
@@ -256,6 +270,11 @@ class KeyHistory:
                 return moment.index
         return UNKNOWN if point.includes(self._head.first) else None
 
+    def was_recorded(self, point: Point) -> bool:
+        """Whether the point lies after the first version, and in no gap."""
+        index = self.index_at(point)
+        return index is UNKNOWN or (index is not None and self.version(index) is not None)
+
 
 class Histories:
     """Finds the histories of keys in one state."""
@@ -266,14 +285,18 @@ class Histories:
         self.status = status_of(reader)
 
     def of(self, key: bytes) -> KeyHistory | None:
-        head = get_head(self._reader, key) if self.status.covers(key) else None
-        return self._history(key, head) if head else None
+        head = get_head(self._reader, key)
+        return self._history(key, head) if head and self._is_current(key, head) else None
 
     def below(self, prefix: bytes) -> Iterator[KeyHistory]:
         """Return the histories of the keys with a prefix, in key order."""
         for key, raw in rows_from(self._reader, HEADS, prefix, b""):
-            if self.status.covers(key):
-                yield self._history(key, decode_head(raw))
+            if self._is_current(key, head := decode_head(raw)):
+                yield self._history(key, head)
+
+    def _is_current(self, key: bytes, head: Head) -> bool:
+        """False just after the key has lost its prefix, when the head may lack a change."""
+        return head.is_closed or self.status.covers(key)
 
     def _history(self, key: bytes, head: Head) -> KeyHistory:
         return KeyHistory(self._reader, key, head, missing_deletion(self._trees, key, head))

@@ -149,8 +149,8 @@ def test_the_keys_of_a_new_prefix_are_copied_in_pieces() -> None:
     assert "begin at index" in str(tree_at(replica, b"app/", Point(5)))
 
 
-def test_a_prefix_returns_only_after_its_old_versions_are_gone() -> None:
-    replica = newest_replica()
+def test_a_prefix_returns_only_after_its_old_versions_are_gone_below_level_8() -> None:
+    replica = Replica()
     back = SetVersioning(prefixes=(b"config/",))
     for value in (b"1", b"2"):
         replica.apply_all([KvSet(key=b"config/%d" % at, value=value) for at in range(2 * PIECE)])
