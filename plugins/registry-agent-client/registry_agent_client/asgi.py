@@ -1,7 +1,7 @@
 """A lifespan for Starlette and FastAPI applications. It imports neither library."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from typing import Unpack, overload
 
 from .client import Registry
@@ -16,6 +16,8 @@ class Lifespan[T]:
 
     `into` is the type of the configuration; without it, no configuration is read. `client` creates
     the `Registry` at each startup. The other options are those of `Registry.service`.
+
+    With `instance`, it registers nothing, and reads as that instance, which a file may define.
     """
 
     @overload
@@ -25,6 +27,7 @@ class Lifespan[T]:
         *,
         into: type[T],
         profile: str | Sequence[str] = ...,
+        instance: str = ...,
         on_disk: OnDisk = ...,
         client: Callable[[], Registry] = ...,
         **options: Unpack[ServiceOptions],
@@ -45,11 +48,18 @@ class Lifespan[T]:
         *,
         into: type[T] | None = None,
         profile: str | Sequence[str] = (),
+        instance: str = "",
         on_disk: OnDisk = True,
         client: Callable[[], Registry] = Registry,
         **options: Unpack[ServiceOptions],
     ) -> None:
+        if instance and (unused := sorted(options.keys() - {"app"})):
+            raise ValueError(
+                f"with instance=, nothing is registered: leave out {', '.join(unused)}"
+            )
         self.service = Service(name, **options)
+        self.service.id = instance or self.service.id
+        self._registers = not instance
         self._into = into
         self._profile = profile
         self._on_disk = on_disk
@@ -81,7 +91,8 @@ class Lifespan[T]:
             async with self._client() as self._registry:
                 # Load the configuration before registering. If that fails, no traffic arrives.
                 if self._into is not None:
-                    self._registry._expect(self.service)
+                    if self._registers:
+                        self._registry._expect(self.service)
                     self._config = await self._registry.config(
                         self.service.app,
                         into=self._into,
@@ -89,7 +100,9 @@ class Lifespan[T]:
                         instance=self.service.id,
                         on_disk=self._on_disk,
                     )
-                async with self._registry.service(name, **options):
+                async with (
+                    self._registry.service(name, **options) if self._registers else nullcontext()
+                ):
                     yield
         finally:
             self._registry = self._config = None

@@ -109,7 +109,8 @@ class Registry:
         """Keep an instance of a service registered during the block; `Service` has the options.
 
         Raises `Refused`. If the agent is unreachable, the block starts anyway, and the registration
-        is retried in the background.
+        is retried in the background. If a file or somebody else has registered the id, that service
+        stays as it is.
         """
         registration = self._registration(Service(name, **options))
         with registration.leaving_first():

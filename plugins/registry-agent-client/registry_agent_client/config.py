@@ -166,15 +166,20 @@ class Source[T]:
                 logger.warning("the configuration of %s on disk %s", self.wanted.app, error)
         return None
 
-    async def report(self, instance: str, status: Status) -> None:
-        """Report which release an instance uses. Raises `Unavailable` and `Refused`."""
+    async def report(self, instance: str, status: Status) -> bool:
+        """Report which release an instance uses. Raises `Unavailable` and `Refused`.
+
+        Returns False if the application has no such instance.
+        """
         if instance:
             profiles = [name for each in self.wanted.profiles for name in each.split(",") if name]
             body = {"Instance": instance, "Release": status.release or 0, "Error": status.kind}
             body |= {"Profiles": profiles, "Digest": status.digest}
             body |= {"Setting": status.setting} if status.setting else {}
             body |= {"Rejected": status.rejected} if status.rejected else {}
-            await self.connection.send("PUT", f"{self.path}/running", body=body)
+            response = await self.connection.send("PUT", f"{self.path}/running", body=body)
+            return "x-registry-waiting" not in response.headers
+        return True
 
 
 def copy_identity[T](wanted: Wanted, into: type[T]) -> list[str]:
@@ -319,9 +324,9 @@ class Follower[T]:
             with suppress(RegistryError, TimeoutError):
                 await asyncio.wait_for(self._send(instance, status), LAST_REPORT_S)
 
-    async def _send(self, instance: str, status: Status) -> None:
+    async def _send(self, instance: str, status: Status) -> bool:
         async with self._sending:
-            await self._source.report(instance, status)
+            return await self._source.report(instance, status)
 
     def _start(self, watch: Watch, instance: str) -> list[asyncio.Task[None]]:
         return [self._tasks.start(self._follow(watch)), self._tasks.start(self._report(instance))]
@@ -375,6 +380,7 @@ class Follower[T]:
 
     async def _report(self, instance: str) -> None:
         outage = Outage(f"report the release of {instance}")
+        has_warned = False
         while instance:
             reported = await self._deliver(instance, outage)
             while self._reportable.value is reported:
@@ -383,7 +389,15 @@ class Follower[T]:
                         await self._reportable.replaced()
                 if reported and self._reportable.value is reported:
                     with suppress(RegistryError):
-                        await self._send(instance, reported)
+                        # Only a repetition warns, because the instance may register after a read.
+                        if not await self._send(instance, reported) and not has_warned:
+                            has_warned = True
+                            logger.warning(
+                                "%s has no registered instance %s, so this program takes no part "
+                                "in rollouts: check instance=",
+                                self._source.wanted.app,
+                                instance,
+                            )
 
     async def _deliver(self, instance: str, outage: Outage) -> Status | None:
         """Report the newest status, with retries, and return it."""

@@ -111,13 +111,24 @@ class _Check(msgspec.Struct, rename="pascal"):
     node: str = ""
 
 
+class _Listed(msgspec.Struct, rename="pascal"):
+    id: str = msgspec.field(name="ID")
+    service: str = ""
+    address: str = ""
+    port: int = 0
+
+
 class _Member(msgspec.Struct, rename="pascal"):
     name: str
     addr: str
 
 
 class Registration:
-    """Keeps a service registered, and calls `on_registered` after each registration."""
+    """Keeps a service registered, and calls `on_registered` after each registration.
+
+    While a file, a plugin or a person has registered the id, that service stays as it is, and this
+    process is only its guest. `on_registered` is called then too.
+    """
 
     def __init__(
         self,
@@ -133,6 +144,7 @@ class Registration:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_begun = asyncio.Event()
         self._has_registered = False
+        self._is_guest = False
         self.has_left = False
         #: Where this process listens, if it is gunicorn's master.
         self.gunicorn_address = gunicorn_server.master_address()
@@ -174,7 +186,8 @@ class Registration:
     async def _drain(self) -> None:
         await self._has_begun.wait()  # the first registration may still be under way
         await self._tasks.clean_up(self._leave(retries=True))
-        if self.service.port and await asyncio.to_thread(ports.listening) != set():
+        is_listed = self.service.port and not self._is_guest
+        if is_listed and await asyncio.to_thread(ports.listening) != set():
             await asyncio.sleep(seconds(self.service.drain or 0))
 
     @asynccontextmanager
@@ -200,7 +213,7 @@ class Registration:
                 await self._beat()
             # Register as critical until the port opens, unless the instance is registered already:
             # another worker may be serving it.
-            elif await self._registered_notes() is None:
+            elif await self._registered_notes() is None and not await self._yields():
                 await self._register("critical")
         except Unavailable as error:
             self._outage.begin(error)  # let the application start while the agent is down
@@ -217,7 +230,8 @@ class Registration:
             self._is_due.set()
         interval_s = min(seconds(self.service.ttl) / HEARTBEATS_PER_TTL, HEARTBEAT_S_MAX)
         while True:
-            pause_s = interval_s if self._is_registered else min(interval_s, PAUSE_MAX_S)
+            is_settled = self._is_registered or self._is_guest
+            pause_s = interval_s if is_settled else min(interval_s, PAUSE_MAX_S)
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await self._is_due.wait()
@@ -238,6 +252,8 @@ class Registration:
         if self._is_registered and await self._update(update) and token == self._registered_with:
             return
         self._is_registered = False
+        if await self._yields():
+            return
         self._registered_with = token
         await self._register(update["Status"])
         # Registering does not change an existing check's status.
@@ -245,6 +261,36 @@ class Registration:
             await self._update(update)
         self._is_registered = self._has_registered = True
         self._on_registered(self.service)
+
+    async def _yields(self) -> bool:
+        """Whether the id belongs to another's service. If that is new, become its guest."""
+        was_guest, self._is_guest = self._is_guest, await self._is_foreign()
+        if self._is_guest and not was_guest:
+            logger.warning(
+                "a file of the agent or somebody else has registered %s, so the service keeps its "
+                "own port, tags and checks",
+                self.service.id,
+            )
+            self._on_registered(self.service)
+        return self._is_guest
+
+    async def _is_foreign(self) -> bool:
+        """Whether the agent has a service with our id that no client or sidecar has registered."""
+        ours = self.service
+        # Look into the list first, because the agent logs a 404 as an error.
+        response = await self._connection.send("GET", "/v1/agent/services")
+        services = decode(response, dict[str, _Listed]).values()
+        known = next((listed for listed in services if listed.id.lower() == ours.id.lower()), None)
+        if known is None:
+            return False
+        path = path_of("/v1/agent/service", known.id)
+        response = await self._connection.send("GET", path, accept=[404])
+        if "x-registry-from-file" in response.headers:
+            return True
+        if check := await self._registered_check(f"service:{known.id}"):
+            return not check.notes.startswith(_NOTES_PREFIX)
+        is_like_ours = known == _Listed(ours.id, ours.name, ours.address, ours.port)
+        return response.is_success and not (self._has_registered and is_like_ours)
 
     async def _update(self, update: dict[str, str]) -> bool:
         """Send a heartbeat. Returns False if the agent may have lost the check.
@@ -395,11 +441,20 @@ class Registration:
         notes = await self._registered_notes() or ""
         return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
 
+    async def _remove(self) -> None:
+        """Remove the service, or only our checks if another has replaced the service meanwhile."""
+        if not await self._is_foreign():
+            await self._connection.send("PUT", self._deregister_path, accept=[404])
+        elif await self._registered_notes() == self._notes:
+            for check_id in self._check_id, self._http_check_id:
+                path = path_of("/v1/agent/check/deregister", check_id)
+                await self._connection.send("PUT", path, accept=[404])
+
     async def _deregister(self, retries: bool) -> None:
         for attempt in itertools.count(1):
             try:
                 if await self._is_own():
-                    await self._connection.send("PUT", self._deregister_path, accept=[404])
+                    await self._remove()
                 return
             except Unavailable:
                 if not retries:

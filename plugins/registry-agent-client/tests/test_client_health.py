@@ -76,6 +76,7 @@ async def test_a_version_without_health_removes_only_the_check_of_its_killed_pre
 ) -> None:
     probe = {"HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
     left = [probe | {"CheckID": each} for each in (f"service:{name}:http", f"{name}-by-hand")]
+    left.append({"CheckID": f"service:{name}", "TTL": "1h", "Notes": "Registration earlier"})
     agent.put("/v1/agent/service/register", json_body={"Name": name, "Checks": left})
     async with registry.service(name, id=name, ttl="1h"):
         checks = agent.get("/v1/agent/checks").json().values()
