@@ -187,8 +187,10 @@ def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
     parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
     if call["cache"] != "off" and not target.prints:
-        # The cache's key omits the instance id, which a new container may change.
-        identity = [call["datacenter"], instance.app, instance.profiles, [*map(_key, target.parts)]]
+        # The cache's key omits the instance id, which a new container may change, unless the id
+        # chooses the profiles.
+        profiles = {"of": instance.id} if instance.takes_reported_profiles else instance.profiles
+        identity = [call["datacenter"], instance.app, profiles, [*map(_key, target.parts)]]
         last_good = LastGood(
             call["cache-dir"],
             identity,

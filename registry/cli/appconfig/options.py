@@ -39,6 +39,12 @@ def _cache(text: str) -> str:
     return text
 
 
+def _profiles(text: str) -> list[str]:
+    if "" in (names := text.split(",")):
+        raise ValueError("a name in the list is empty")
+    return names
+
+
 def _text(name: str, metavar: str, about: str) -> Flag:
     return Flag(name, about, default="", metavar=metavar)
 
@@ -48,9 +54,12 @@ def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = s
 
 
 SHARED = (
-    _list("profile", "name", "A profile"),
-    _text("instance", "id", "The id of the service instance, so that it takes part in rollouts."),
-    _text("node", "name", "The node of the instance, if the agent does not hold it."),
+    # These select the values, so a script's unset variable must not pass for a missing flag.
+    _list("profile", "name", "A profile", _profiles).strict(),
+    _text(
+        "instance", "id", "The id of the service instance, so that it takes part in rollouts."
+    ).strict(),
+    _text("node", "name", "The node of the instance, if the agent does not hold it.").strict(),
     Flag(
         "format", "json, yaml, toml, properties, or env for a shell. Default: json", default="json"
     ),
@@ -125,7 +134,8 @@ EXEC = (
     switch(
         "once",
         "Do not restart or signal the program when its configuration changes. With -instance, it "
-        "gets that instance's values, and neither reports nor leaves discovery.",
+        "gets that instance's release and, by default, its profiles; it neither reports nor "
+        "leaves discovery.",
     ),
     switch("pristine", "Do not pass on other environment variables."),
 )
@@ -177,7 +187,7 @@ def instance_of(
         service = _service(call, app)
         name = name or id_registered_for(call.client, service)
         name = name or f"{app}-{socket.gethostname()}-{call['port']}"
-    profiles = [profile for each in call["profile"] for profile in each.split(",") if profile]
+    profiles = [profile for listed in call["profile"] for profile in listed]
     return Instance(
         call.client, app, profiles, name, call["node"], service, follows, say, always_reports
     )

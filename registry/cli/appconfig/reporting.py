@@ -117,7 +117,14 @@ class Instance:
     @property
     def selection(self) -> dict[str, object]:
         """The query parameters with which this instance reads its configuration."""
-        return {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
+        names = {"profile": self.profiles, "instance": self.id or None, "node": self.node or None}
+        return {**names, "reported-profiles": self.takes_reported_profiles or None}
+
+    @property
+    def takes_reported_profiles(self) -> bool:
+        """Whether this is a one-time run beside the instance's own program, without -profile."""
+        is_own_program = self.follows or self.always_reports or self.service is not None
+        return bool(self.id) and not (self.profiles or is_own_program)
 
     @property
     def is_guest(self) -> bool:

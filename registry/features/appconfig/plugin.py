@@ -35,7 +35,13 @@ def registry_state() -> list[ModuleType]:
     from registry.features.appconfig.rollouts import commands, confirmations, evidence
     from registry.features.appconfig.rollouts import queries as rollout_queries
     from registry.features.appconfig.rollouts import storage as rollout_storage
-    from registry.features.appconfig.serving import instances, query, recording, status
+    from registry.features.appconfig.serving import (
+        instances,
+        query,
+        recording,
+        reported_profiles,
+        status,
+    )
     from registry.features.appconfig.store import (
         commits,
         current,
@@ -51,7 +57,7 @@ def registry_state() -> list[ModuleType]:
         *(objects, repositories, current, releases, secrets, reports, commits, exemption),
         *(rollout_storage, evidence, commands, confirmations, rollout_queries),
         *(applying, pieces, retention, queries, applications, branches, commit_results),
-        *(instances, query, recording, status),
+        *(instances, query, recording, status, reported_profiles),
     ]
 
 

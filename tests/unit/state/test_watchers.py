@@ -31,6 +31,7 @@ from registry.features.appconfig.rollouts.queries import GetRollout
 from registry.features.appconfig.serving.instances import WatchInstances
 from registry.features.appconfig.serving.query import ListWholeFiles, ReadSources
 from registry.features.appconfig.serving.recording import CheckReports
+from registry.features.appconfig.serving.reported_profiles import ReportedProfiles
 from registry.features.appconfig.serving.status import ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
@@ -151,6 +152,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     ListApplications: asked(ListApplications, app=("", "web")),
     ListReleases: asked(ListReleases, app=("", "web")),
     ReleaseStatus: asked(ReleaseStatus, app=("web", "db")),
+    ReportedProfiles: asked(ReportedProfiles, app=("web",), instance=("s1",), node=("", "n1")),
     GetOverrides: asked(GetOverrides, app=("web",)),
     ReadSources: asked(
         ReadSources, app=("web",), instance=("", "s1"), node=("n1",), is_node_guessed=(False, True)

@@ -1,5 +1,6 @@
 """`/v1/appconfig/APP`, the reports of instances, and `/v1/release/status/APP`."""
 
+from contextlib import suppress
 from functools import cache, partial
 from typing import Annotated, Final
 
@@ -11,6 +12,7 @@ from registry.acl.filtering import Filtered
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.characters import is_printable
+from registry.errors import ServerTooOld
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.files.typos import is_parameter_typo
 from registry.features.appconfig.serving.missed_variables import valid_names
@@ -28,7 +30,8 @@ from registry.features.appconfig.serving.recording import (
 )
 from registry.features.appconfig.serving.rejections import describe_rejection
 from registry.features.appconfig.serving.rendering import TEXTS, VARIABLES, as_document
-from registry.features.appconfig.serving.reporting import Outbox
+from registry.features.appconfig.serving.reported_profiles import ReportedProfiles
+from registry.features.appconfig.serving.reporting import Outbox, known_node
 from registry.features.appconfig.serving.status import ReleaseStatus, Status
 from registry.features.appconfig.store.reports import MissedVariables, Report
 from registry.features.appconfig.store.rights import folder_of
@@ -89,6 +92,14 @@ _INSTANCE: Final = Parameter(
     "token may write its service, and that belongs to the application, the read is its report.",
 )
 _NODE: Final = Parameter("node", "The node of the instance, if several nodes have its id.")
+_SEVERAL_NODES: Final = ErrorResponse(
+    409, "several nodes have the instance …, with different profiles: name its node"
+)
+_REPORTED: Final = QueryFlag(
+    "reported-profiles",
+    "Without `profile`, use the profiles that `instance` reports, as for its health check.",
+    errors=(_SEVERAL_NODES,),
+)
 _BAD_REPORT: Final = ErrorResponse(400, "report must be true or false")
 _REPORT: Final = Parameter(
     "report", "With false, the read is no report.", one_of("true", "false"), errors=(_BAD_REPORT,)
@@ -140,7 +151,9 @@ _KNOWN: Final = Parameter(
 )
 _FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED, _EXPAND, _SKIP_NULLS)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
-_OWN_NAMES: Final = {each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT)} | _FORM_NAMES
+_OWN_NAMES: Final = {
+    each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT, _REPORTED)
+} | _FORM_NAMES
 _MISSPELT: Final = ErrorResponse(400, "unknown parameter: …; did you mean …?")
 _NO_PAST: Final = ErrorResponse(
     400, "?… cannot choose a release; `registry release export` writes an earlier one"
@@ -156,7 +169,7 @@ _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values(
 
 @routes.get(
     "/v1/appconfig/",
-    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, *INVALID_NAMES),
+    *(_APP, *READ, _PROFILE, _INSTANCE, _NODE, _REPORT, _REPORTED, *INVALID_NAMES),
     *(*_FORM, _KNOWN, _MISSPELT, _NO_PAST),
     SuccessResponse({}, "The configuration", media=_MEDIA, headers=_HEADERS),
     SuccessResponse(NOTHING, "Not changed", 304, headers=_HEADERS),
@@ -188,9 +201,15 @@ async def configuration(request: ApiRequest) -> ApiResponse:
         raise _BAD_REPORT.error()
     form = _form(request)
     etags = {tag.strip().removeprefix("W/") for tag in _KNOWN.of(request).split(",")} - {""}
+    warning = ""
+    if _REPORTED.of(request) and selection.instance and not selection.profiles:
+        selection, warning = await _with_reported_profiles(request, selection)
     reading = await read_configuration(
         request, selection, form, reports=report != "false", etags=etags
     )
+    if warning:
+        served = replace(reading.result.value, warning=warning)
+        reading = Reading(replace(reading.result, value=served), reading.rendering)
     if reading.matches(etags):
         return ApiResponse(304, headers=_headers(reading))
     assert form.respond is not None
@@ -201,6 +220,24 @@ def _selection(request: ApiRequest) -> Selection:
     return Selection.parse(
         _APP.of(request), _PROFILE.of(request), _INSTANCE.of(request), _NODE.of(request)
     )
+
+
+async def _with_reported_profiles(
+    request: ApiRequest, selection: Selection
+) -> tuple[Selection, str]:
+    """Return the selection with the profiles of its instance, and a warning if they are unknown."""
+    app, _, instance, _ = selection
+    query = ReportedProfiles(app=app, instance=instance, node=known_node(request.agent, selection))
+    reported: list[tuple[str, ...]] = []
+    with suppress(ServerTooOld):
+        reported = (
+            await ask(request, query, replace(request.options, min_index=0, wait_ms=0))
+        ).value
+    if len(reported) > 1:
+        raise _SEVERAL_NODES.error(instance)
+    if not reported:
+        return selection, f"{instance} has not reported its profiles, so no profile is used."
+    return selection._replace(profiles=reported[0]), ""
 
 
 def _form(request: ApiRequest) -> Form:
