@@ -6,13 +6,14 @@ match each other, so `db.host: x` replaces `db: {host: y}`, but a key such as `e
 split in the result. Some formats and dialects have their own rules:
 
     properties   A name can have both a value and names below it.
-    spring       The same in each format. `max-size` also sets `maxSize` of a lower layer.
+    spring       The same in each format. `max-size` also sets `maxSize` of a lower layer,
+                 and `codes.404` is `codes[404]`.
     dotnet       Case is ignored, `:` separates words, and lists are merged by index.
     helm         Null deletes a name. In files, `a.b` and `a: {b: …}` are two names.
     dynaconf     Case is ignored, and a mapping replaces the lower one (`dynaconf.py`).
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, Final
@@ -23,6 +24,7 @@ from registry.features.appconfig.documents.json_format import read_json
 from registry.features.appconfig.documents.line_formats import VARIABLE
 from registry.features.appconfig.documents.names import (
     INDEX,
+    PLAIN_IN_BRACKETS,
     Index,
     Leaf,
     Path,
@@ -46,6 +48,21 @@ from registry.features.appconfig.documents.values import (
 )
 
 ABSENT: Final = object()
+
+
+def _dotted(name: str) -> str:
+    """Write Spring's `codes[404]` as `codes.404`, and the word `[404]` as `404`."""
+    if "[" not in name:
+        return name
+    return PLAIN_IN_BRACKETS.sub(lambda match: "." * bool(match.start()) + match[1], name)
+
+
+#: Gives all spellings of a name or a word one form, by dialect.
+_FOLDS: Final[dict[Dialect, Callable[[str], str]]] = {
+    "dotnet": str.lower,
+    "dynaconf": str.lower,
+    "spring": _dotted,
+}
 
 
 @dataclass(slots=True, eq=False)
@@ -88,10 +105,9 @@ class Layers:
         #: tree loses their order.
         self.is_flat = any(map(_is_flat, documents.values()))
         is_env = next((each.format == "env" for each in reversed(documents.values())), False)
-        self._fold = str.lower if self.dialect in ("dotnet", "dynaconf") else str
+        self._fold = _FOLDS.get(self.dialect, str)
         self._root = Node((), "")
-        # Nodes with a value, and nodes with children, by full name (lowercased if the dialect
-        # ignores case).
+        # Nodes with a value, and nodes with children, by full name in the dialect's one form.
         self._leaves: dict[str, Node] = {}
         self._branches: dict[str, Node] = {}
         self._spellings: dict[str, str] = {}  # for Spring: `_relaxed(name)` -> name
@@ -215,8 +231,8 @@ class Layers:
         if value == {} and (node.children or (is_flat and node.value is not ABSENT)):
             return
         can_have_both = is_flat or node.value is not ABSENT
-        for key in [*node.children]:
-            if not can_have_both or (isinstance(value, list) and INDEX.fullmatch(key)):
+        for key, child in [*node.children.items()]:
+            if not can_have_both or (isinstance(value, list) and INDEX.fullmatch(child.path[-1])):
                 self._forget(node.children.pop(key))
         node.value, node.layer, node.rank = value, self._layer, node.rank or next(self._ranks)
         self._leaves[self._fold(node.name)] = node
@@ -265,7 +281,7 @@ class Layers:
         if self.dialect == "spring":
             head, bracket, rest = name.partition("[")
             known = self._spellings.get(_relaxed(head), head)
-            return name if head in self._leaves else known + bracket + rest
+            return name if self._fold(head) in self._leaves else known + bracket + rest
         return name.replace(":", ".") if self.dialect == "dotnet" else name
 
     def _list_at(self, path: Path) -> int:

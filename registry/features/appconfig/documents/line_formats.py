@@ -114,13 +114,25 @@ _ENV_LINE: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _ENV_NAME: Final = re.compile(r"(?![-+/\\&|<>])[^`'\"]*")
-#: A line that ends in a backslash, as a shell continues it. `DIR=C:\data\` is an ordinary value.
-_CONTINUED: Final = re.compile(r"[^\n]*[ \t]\\\n[ \t]*+[^\s#]|[^ \t][^\n]*\\\n[ \t]++[^\s#]")
+_ASSIGNMENT: Final = r"(?:export[ \t]++)?[^=:#\s]++(?::[^=:#\s]++)*+[ \t]*+(?:=|:[ \t])"
+#: A line that ends in a backslash, as a shell continues it: the backslash follows a separator, or
+#: the next line is indented, or the value is no Windows path and the next line is no assignment.
+#: `DIR=C:\data\` is an ordinary value.
+_CONTINUED: Final = re.compile(
+    r"[^\n]*[ \t,;&]\\\n[ \t]*+[^\s#]"
+    r"|[^ \t][^\n]*\\\n[ \t]++[^\s#]"
+    rf"|[^\n\\]*+(?<!:)\\\n[ \t]*+(?!{_ASSIGNMENT})[^\s#]"
+)
+#: A comment of another language, on its own line or after a quoted value.
+_FOREIGN_COMMENT: Final = re.compile(r"""(?:[^\n]*['"])?[ \t]*+(?://|/\*|;|-- |REM )""")
 #: What has a meaning between double quotes, for a shell or for one of the dotenv libraries.
 _EXPANDS: Final = re.compile(r"""`|\$(?![\s.,:;/%&+)']|\Z)""")
 _NEEDS_BACKSLASH: Final = re.compile(r""""|\\(?=[\\'"$abfnrtv\n]|\Z)""")
 _UNESCAPED_BY_DOTENV: Final = re.compile(r"\\(\\|\Z)")
-_EXPANSION: Final = re.compile(r"(?<!\\)\$\{(\w++)(?::-([^{}]*+))?\}")
+#: `${NAME}`, perhaps with one of Compose's operators and a word, in which braces nest twice.
+_EXPANSION: Final = re.compile(
+    r"(?<!\\)\$\{(\w++)(?:(:?)([-+?])((?:[^{}]|\{(?:[^{}]|\{[^{}]*+\})*+\})*+))?\}"
+)
 _ENV_CONTROLS: Final = _CONTROLS | {"a": "\a", "b": "\b", "v": "\v"}
 #: Assignments that make a shell or the loader run code, whatever the quotes. For example, bash
 #: evaluates the value of OPTIND as arithmetic, in which `a[$(command)]` runs the command.
@@ -146,10 +158,14 @@ def _env_lines(text: str) -> Iterator[re.Match[str]]:
     while at < len(text):
         if (match := _ENV_LINE.match(text, at)) is None:
             number = line_at(text, at)
-            hint = invisible_hint(text, number)
+            hint = invisible_hint(text, number) or _comment_hint(text, at)
             raise InvalidInput(f"expected NAME=value{hint} (at line {number})")
         yield match
         at = match.end()
+
+
+def _comment_hint(text: str, line_start: int) -> str:
+    return "; a comment begins with #" if _FOREIGN_COMMENT.match(text, line_start) else ""
 
 
 def _unclear_reason(line: re.Match[str]) -> str:
@@ -161,7 +177,8 @@ def _unclear_reason(line: re.Match[str]) -> str:
     has_value = line.lastgroup != "name"
     is_url = line.string.startswith("://", line.end("name"))
     if is_url or not (_ENV_NAME if has_value else VARIABLE).fullmatch(name):
-        return f"expected NAME=value{invisible_hint(name, 1) or f'; {advice}'}"
+        hint = invisible_hint(name, 1) or _comment_hint(line.string, line.start())
+        return f"expected NAME=value{hint or f'; {advice}'}"
     if value and value.lstrip().startswith("`"):
         return "backticks mean something else to each reader; put the value in single quotes"
     if value and not re.search(r"\s#", value) and _CONTINUED.match(line.string, line.start()):
@@ -197,17 +214,23 @@ def reread_env(text: str, given: Mapping[str, str]) -> dict[str, str]:
 
 
 def _expanded(text: str, earlier: Mapping[str, str], given: Mapping[str, str]) -> str:
-    """Fill in `${NAME}` and `${NAME:-default}`.
+    """Fill in `${NAME}`, and Compose's `${NAME:-default}`, `${NAME:?error}` and `${NAME:+other}`.
 
-    An unknown name without a default stays as it is written. Dotenv would look into the program's
-    environment, which we cannot see, and empty text would hide that something is missing.
+    With the colon, an empty value is treated as unset. An unknown name without a default stays as
+    it is written. Dotenv would look into the program's environment, which we cannot see, and empty
+    text would hide that something is missing.
     """
 
     def replacement(match: re.Match[str]) -> str:
-        name, default = match.groups()
-        if default is None and name not in earlier:
+        name, colon, operator, word = match.groups()
+        if operator != "-" and name not in earlier:
             return match[0]
-        return given.get(name, earlier.get(name)) or default or ""
+        value = given.get(name, earlier.get(name))
+        if value is None or (colon and not value):
+            if operator == "-":
+                return _expanded(word, earlier, given)
+            return match[0] if operator == "?" else ""
+        return _expanded(word, earlier, given) if operator == "+" else value
 
     if sum(len(replacement(each)) for each in _EXPANSION.finditer(text)) > BYTES_MAX:
         raise InvalidInput(f"a value expands to more than {BYTES_MAX >> 20} MiB")
@@ -215,10 +238,12 @@ def _expanded(text: str, earlier: Mapping[str, str], given: Mapping[str, str]) -
 
 
 def write_env(variables: dict[str, str]) -> bytes:
-    """Lines of `NAME=value` that a POSIX shell can source without running anything."""
+    """Lines of `NAME=value` that a POSIX shell can source without running anything.
+
+    Each name must match `VARIABLE`.
+    """
     for name, value in variables.items():
-        if not VARIABLE.fullmatch(name):
-            raise Unwritable(f"a shell cannot set {name!r}: rename it, or read another format")
+        assert VARIABLE.fullmatch(name)
         if _RUNS_CODE.fullmatch(f"{name}={value}"):
             raise Unwritable(f"{name} can make a shell run code: rename it, or read another format")
     return "".join(f"{name}={_quoted(value)}\n" for name, value in variables.items()).encode()
@@ -240,6 +265,9 @@ _HEADER: Final = re.compile(r"\s*+(\[++)([^\]]++)\]++\s*+([#;].*)?")
 
 
 class _IniParser(configparser.RawConfigParser):
+    # The standard pattern ends at the line's last `]`, even if that is in a comment.
+    SECTCRE = re.compile(r"\[(?P<header>.+?(?=\]\s*+[;#])|.+)\]")
+
     @override
     def optionxform(self, optionstr: str) -> str:
         return optionstr

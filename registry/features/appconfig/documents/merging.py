@@ -1,6 +1,7 @@
 """The merged configuration of some sources. `layering.py` has the rules."""
 
 import hashlib
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -8,9 +9,16 @@ from typing import Any, Final, NamedTuple
 
 from registry.errors import InvalidInput
 from registry.features.appconfig.documents.layering import Layers, Node
-from registry.features.appconfig.documents.names import INDEX, name_of, path_of, tree_of
+from registry.features.appconfig.documents.names import (
+    INDEX,
+    PLAIN_IN_BRACKETS,
+    name_of,
+    path_of,
+    tree_of,
+)
 from registry.features.appconfig.documents.sources import Source
 from registry.features.appconfig.documents.values import (
+    TypedKey,
     Untyped,
     json_of,
     pack,
@@ -19,6 +27,7 @@ from registry.features.appconfig.documents.values import (
 
 #: The types whose equal values mean the same.
 _PLAIN: Final = (str, Untyped, int, bool)
+_TYPED_KEY: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?|true|false")
 
 
 class Setting(NamedTuple):
@@ -92,7 +101,24 @@ class Configuration:
             yield name, former, None
 
     def tree(self) -> dict[str, Any]:
-        return tree_of((each.path, each.value) for each in self.layers.nodes)
+        leaves = ((each.path, each.value) for each in self.layers.nodes)
+        if self.layers.dialect == "spring":
+            leaves = ((tuple(map(_key_of, path)), _with_keys(value)) for path, value in leaves)
+        return tree_of(leaves)
+
+
+def _key_of(word: str) -> str:
+    """Return a word of Spring's as a key of a tree: only properties need `[404]`."""
+    if not (plain := PLAIN_IN_BRACKETS.fullmatch(word)):
+        return word
+    return TypedKey(plain[1]) if _TYPED_KEY.fullmatch(plain[1]) else plain[1]
+
+
+def _with_keys(value: Any) -> Any:
+    """Apply `_key_of` to the mappings inside a list."""
+    if isinstance(value, dict):
+        return {_key_of(word): _with_keys(item) for word, item in value.items()}
+    return list(map(_with_keys, value)) if isinstance(value, list) else value
 
 
 def merge(sources: Sequence[Source]) -> Configuration:

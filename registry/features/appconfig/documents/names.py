@@ -16,6 +16,8 @@ Leaf = tuple[Path, Any]
 
 INDEX: Final = re.compile(r"\[(?:0|[1-9][0-9]{0,8})\]")
 _WORD: Final = re.compile(r"\[[^\[\]]*\]|[^.\[]+(?:\.\[[^\[\]]*\])*")
+#: A word in Spring's brackets that names the same key without them, as `[404]` does.
+PLAIN_IN_BRACKETS: Final = re.compile(r"\[([A-Za-z0-9-]++|-?[0-9]++\.[0-9]++)\]")
 
 
 class Index(str):

@@ -13,7 +13,7 @@ from registry.api_objects.variables import LEFT_OUT, OfferedVariables, VariableO
 from registry.features.appconfig.documents.expanding import expand, texts_by_name
 from registry.features.appconfig.documents.json_format import write_json
 from registry.features.appconfig.documents.layering import Node, leaves_in
-from registry.features.appconfig.documents.line_formats import write_env, write_properties
+from registry.features.appconfig.documents.line_formats import VARIABLE, write_env, write_properties
 from registry.features.appconfig.documents.merging import Configuration
 from registry.features.appconfig.documents.names import name_of, scalars_of
 from registry.features.appconfig.documents.parsing import Document
@@ -71,17 +71,28 @@ def write(configuration: Configuration, style: Style) -> bytes:
 
 
 def _for_shell(configuration: Configuration, style: Style) -> bytes:
-    """Write the format `env`. A setting such as `path` must not replace the shell's `PATH`.
+    """Write the format `env`. Its last line names the variables that are left out, if any.
 
-    An env file that sets such a variable by its own name does mean it.
+    A setting such as `path` must not replace the shell's `PATH`. An env file that sets such a
+    variable by its own name does mean it.
     """
     variables = environment(configuration, skips_nulls=style.skips_nulls)
     named = {node.name for node in configuration.nodes if node.is_variable}
-    left_out = sorted((variables.keys() & _OF_SHELL) - named)
+    reserved = (variables.keys() & _OF_SHELL) - named
+    invalid = {name for name in variables if not VARIABLE.fullmatch(name)}
+    left_out = reserved | invalid
     data = write_env({name: text for name, text in variables.items() if name not in left_out})
-    if left_out:
-        reason = "because the shell needs its own; rename the setting, or read another format"
-        data += f"{LEFT_OUT} {', '.join(left_out)}, {reason}\n".encode()
+    reasons = [
+        f"{', '.join(sorted(names))}, because {reason}"
+        for names, reason in (
+            (reserved, "the shell needs its own"),
+            ([*map(ascii, invalid)], "a shell cannot set such a name"),
+        )
+        if names
+    ]
+    if reasons:
+        advice = "rename the setting, or read another format"
+        data += f"{LEFT_OUT} {'; '.join(reasons)}; {advice}\n".encode()
     return data
 
 

@@ -39,6 +39,12 @@ _LONE_TAGS: Final = re.compile(
     rf"|{_STANDARD}(str|null|map|seq|set|omap|binary|python/.+|([a-z]\w*\.){{2,}}[A-Z][\w$]*)"
 )
 
+_LOADER: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_ESCAPED_PAIR: Final = re.compile(r"\\u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
+_PAIR_OR_BACKSLASH: Final = re.compile(rf"{_ESCAPED_PAIR.pattern}|\\\\")
+#: The characters that are reserved, or begin an alias, an anchor or a block.
+_INDICATORS: Final = frozenset("@`%*&|>")
+
 #: A no-break space makes one text of what looks like an indented line, a list item or a pair.
 _NO_BREAK: Final = "[\xa0\u2007\u202f]"
 _FALSE_SPACE: Final = re.compile(f"{_NO_BREAK}.")
@@ -104,11 +110,34 @@ def _old_scalar(text: str, is_go: bool) -> Any:
 def read_yaml(text: str, dialect: Dialect = "") -> list[Any]:
     """Parse a YAML file, and return one value for each of its documents."""
     try:
-        events = yaml.parse(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        events = yaml.parse(_with_joined_pairs(text), _LOADER)
         composer = _Composer(events, dialect)
         return [composer.document() for it in events if isinstance(it, yaml.DocumentStartEvent)]
     except yaml.YAMLError as error:
         raise InvalidInput(f"YAML is malformed: {syntax_error(error, text)}") from None
+
+
+def _with_joined_pairs(text: str) -> str:
+    r"""Rewrite JSON's `\ud83d\ude00` in double quotes as `\U0001f600`, which libyaml accepts."""
+    if not _ESCAPED_PAIR.search(text):
+        return text
+
+    def joined(match: re.Match[str]) -> str:
+        if match[1] is None:
+            return match[0]
+        return f"\\U{ord(bytes.fromhex(match[1] + match[2]).decode('utf-16-be')):08x}"
+
+    # Only the scanner knows where quotes begin. It gets harmless escapes of the same length.
+    harmless = _ESCAPED_PAIR.sub(r"\\u0020\\u0020", text)
+    tokens: Iterator[Any] = yaml.scan(harmless, _LOADER)
+    parts: list[str] = []
+    at = 0
+    for token in tokens:
+        if getattr(token, "style", "") == '"':
+            start, end = token.start_mark.index, token.end_mark.index
+            parts += text[at:start], _PAIR_OR_BACKSLASH.sub(joined, text[start:end])
+            at = end
+    return "".join(parts) + text[at:]
 
 
 def syntax_error(error: yaml.YAMLError, text: str) -> str:
@@ -122,6 +151,13 @@ def syntax_error(error: yaml.YAMLError, text: str) -> str:
     line = "".join(text.splitlines()[mark.line : mark.line + 1])
     if re.match(r" *\t", line) or line[mark.column :].startswith("\t"):
         reason = "the line has a tab; use spaces"
+    elif isinstance(error, yaml.scanner.ScannerError):
+        start = error.context_mark or mark
+        first = line[start.column : start.column + 1] if start.line == mark.line else ""
+        if first in _INDICATORS:
+            reason = f"put text that starts with {first} in quotes"
+        elif re.match(r"[dD][89a-fA-F]", line[mark.column :]) and "escape" in reason:
+            reason = r"a \u escape is half of a pair"
     return f"{reason} (at line {mark.line + 1}, column {mark.column + 1})"
 
 

@@ -20,6 +20,7 @@ from registry.features.appconfig.files.content import (
     digest_of,
     validate_name,
 )
+from registry.features.appconfig.files.folders import is_unlisted_ini
 from registry.features.appconfig.files.layers import Parser
 from registry.features.appconfig.files.layouts import ADVICE, survey
 from registry.features.appconfig.files.manifest import Manifest, read_manifest
@@ -31,6 +32,7 @@ from registry.features.appconfig.files.paths import (
     is_project_file,
     is_server_file,
     scripts_beside,
+    stem_of,
 )
 from registry.features.appconfig.files.patterns import without_ignored
 from registry.features.appconfig.files.tree import (
@@ -291,6 +293,9 @@ def _meaning(place: Place, tree: Tree) -> str:
     whose = ", ".join(each for each in place.owners if each != ANY) or "each application here"
     if place.profile:
         whose += f", profile {place.profile}"
+    if is_unlisted_ini(place):
+        advice = f"list {stem_of(place.path)} under `profiles` in {MANIFEST}"
+        return f"{whose}: served whole as {place.name}; to merge it as a profile, {advice}"
     if place.role != "values":
         return f"{whose}: " + (f"served whole as {place.name}" if place.name else "schema")
     parts = tree.parsed.get(place.path, ())

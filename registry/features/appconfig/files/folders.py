@@ -26,6 +26,12 @@ def is_typical(path: str) -> bool:
     return is_ours and path.count("/") == 1
 
 
+def is_unlisted_ini(place: Place) -> bool:
+    """Whether this layout serves an INI file whole, only because no profile has the file's name."""
+    is_by_layout = place.role == "whole" and not (place.format or place.dialect or place.profile)
+    return is_by_layout and place.path.count("/") == 1 and format_of(place.path) == "ini"
+
+
 def places(paths: Iterable[str], manifest: Manifest, ruled: Iterable[Place]) -> Iterator[Place]:
     """Assign the files that match no rule. `ruled` has the places of the files that match one.
 

@@ -50,7 +50,7 @@ _UTF8_IN_VALUE: Final = re.compile(r"(?ma)^[ \t]*[^\s#!].*[\xc2-\xf4][\x80-\xbf]
 #: Matches the expressions that dynaconf evaluates while it loads a file.
 _COMPUTED: Final = re.compile(r"dynaconf_include|(?<=[\"' =])@[a-z_]{3,20}(?=[\"' ])")
 _IMPORT: Final = re.compile(r"spring\.config\.import(\[\d+\])?")
-_UNEXPANDED: Final = re.compile(r"\$\{\w+\}")
+_UNEXPANDED: Final = re.compile(r"\$\{\w++[^{}\n]*+\}?")
 _WITHOUT_BRACES: Final = re.compile(r"\$[A-Za-z_]\w*")
 _INI_NAME: Final = r"(?m)^[ \t]*+([^\s;#\[=:][^=:\n]*+)[=:]"
 #: Values that INI parsers read in different ways, and the warning about them.

@@ -1,5 +1,6 @@
 """The optional manifest, `registry.yaml`."""
 
+import re
 from typing import Annotated, Any, Literal, override
 
 import msgspec
@@ -18,6 +19,7 @@ from registry.values.text.hazards import validate_intact
 LayoutName = Literal["", "folders", "spring"]
 
 _LENGTH_MAX = 1 << 20
+_ENCODINGS = {"utf8": "utf-8", "iso88591": "iso-8859-1", "latin1": "iso-8859-1"}
 _SHORT = msgspec.Meta(max_length=255)
 _Text = Annotated[str, _SHORT]
 _Texts = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=1000)]
@@ -89,12 +91,15 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     files: Annotated[tuple[Rule, ...], msgspec.Meta(max_length=1000)] = ()
     ignore: _Texts = ()
     #: The encoding of properties, env and INI files: UTF-8, or ISO-8859-1 for Spring's properties.
-    encoding: Literal["", "utf-8", "iso-8859-1"] = ""
+    encoding: _Text = ""
     rollout: Policies = msgspec.field(default_factory=Policies)
 
     def __post_init__(self) -> None:
         for each in self.search_paths:
             _validate_slashes("search_paths", each)
+        encoding = _ENCODINGS.get(re.sub("[-_]", "", self.encoding.lower()), self.encoding)
+        _validate_choice("encoding", encoding, [*dict.fromkeys(_ENCODINGS.values())])
+        msgspec.structs.force_setattr(self, "encoding", encoding)
 
 
 def _validate_slashes(key: str, pattern: str) -> None:

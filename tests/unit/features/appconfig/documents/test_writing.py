@@ -149,7 +149,6 @@ def test_a_shell_reads_the_values_and_runs_nothing() -> None:
         (file("{a.b: 1, a: {b: 2}}"), "properties", "two values have the name a.b"),
         (file("{a-b: 1, a_b: 2}"), "env", "both map to the variable A_B"),
         (file(r'a: "\0"'), "env", "zero byte"),
-        (file("$(id)=1", "env"), "env", "a shell cannot set"),
         (file("bash: {env: $(id)}"), "env", "BASH_ENV can make a shell run code"),
         (file("optind: a[$(id)]"), "env", "OPTIND can make a shell run code"),
     ],

@@ -17,7 +17,8 @@ def test_our_layout():
         "web/default.yaml": "web: yaml",
         "web/eu.toml": "web, profile eu: toml",
         "web/eu/php.ini": "web, profile eu: served whole as php.ini",
-        "web/php.ini": "web: served whole as php.ini",
+        "web/php.ini": "web: served whole as php.ini; to merge it as a profile, list php under "
+        "`profiles` in registry.yaml",
         "web/schema.json": "web: schema",
     }
     assert served(found, "web", "php.ini", "eu") == "web/eu/php.ini"
