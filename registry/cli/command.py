@@ -84,7 +84,7 @@ CLIENT_FLAGS = (
 )
 
 SERVER_FLAGS = (
-    Flag("datacenter", "Datacenter to query; default: the agent's own.", default=""),
+    Flag("datacenter", "Datacenter to query; default: the agent's own.", str.lower, ""),
     switch(
         "stale",
         "Let any server answer, even one that has lost its leader; the answer might be stale.",

@@ -8,7 +8,6 @@ text.
 import ipaddress
 import re
 from collections.abc import Iterator, Mapping
-from itertools import islice
 from typing import Any
 
 import msgspec
@@ -38,8 +37,6 @@ _DNS_NAME_BYTES_MAX = 253 - len(".service.consul")
 CHECK_INTERVAL_NS_MIN = SECOND
 EXPECTED_TEXT_LENGTH_MAX = 1024
 
-#: Most warnings about the tags of one service, so that hundreds of tags do not fill the log.
-_TAG_WARNINGS_MAX = 3
 
 #: Most characters of an address or a name that a warning about the address repeats.
 _SHOWN_MAX = 100
@@ -226,8 +223,7 @@ def with_minimums(
 
 
 def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
-    of_tags = islice(dns_warnings("tag", *service.tags), _TAG_WARNINGS_MAX)
-    warnings: list[str | Finding] = [*dns_warnings("service name", service.name), *of_tags]
+    warnings: list[str | Finding] = [*dns_warnings("service name", service.name)]
     if "." in service.name and fits_dns(service.name):
         tag, _, other = service.name.rpartition(".")
         warnings.append(

@@ -81,7 +81,7 @@ async def _handle(
         await _validate_path(requires, request)
     request.declare(subjects.of_permission(requires, request.argument))
     own = request.caller.datacenter
-    if given.other_datacenters == "refuse" and (DATACENTER.of(request) or own) != own:
+    if given.other_datacenters == "refuse" and (DATACENTER.of(request).lower() or own) != own:
         text = f"This route of plugin {given.record.name} serves only {own}"
         raise HttpError(400, f"{text}: ask an agent of the other datacenter")
     validate_datacenter(request)

@@ -79,6 +79,6 @@ async def _in_own_datacenter(
     """Refuse another datacenter, except in `/metadata?dc=east`, which sets the metadata `dc`."""
     own = request.state.caller.datacenter
     named = request.query_params.get("dc") or request.query_params.get("datacenter") or own
-    if named != own and endpoint is not writes.update_metadata:
+    if named.lower() != own and endpoint is not writes.update_metadata:
         raise HTTPException(400, f"Only {own} is served here: ask an agent of the other datacenter")
     return await endpoint(request)

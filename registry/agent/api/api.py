@@ -90,7 +90,9 @@ class AgentApi:
         origin = actor.origin
         is_cached = actor.is_cached
         if datacenter is not None:
-            options = replace(options, datacenter=datacenter or actor.agent.config.datacenter)
+            options = replace(
+                options, datacenter=datacenter.lower() or actor.agent.config.datacenter
+            )
         if consistency is not None:
             if consistency not in get_args(Consistency):
                 raise Rejected(f"unknown consistency {consistency!r}")

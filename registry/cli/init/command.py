@@ -52,7 +52,7 @@ _DATACENTER = r"[a-z0-9_-]{1,63}"
         metavar="host",
     ),
     switch("create-tokens", "Create the agents' tokens that the cluster of -dir lacks."),
-    Flag("datacenter", "Name of the new datacenter; default dc1.", default=""),
+    Flag("datacenter", "Name of the new datacenter; default dc1.", str.lower, ""),
     Flag(
         "dir",
         f"Directory of the cluster's files; default {DEFAULT_DIRECTORY}.",
@@ -171,9 +171,7 @@ def _create(
     primary: ClusterDirectory | None = None,
 ) -> None:
     if not re.fullmatch(_DATACENTER, datacenter):
-        raise UsageError(
-            "-datacenter can have up to 63 lowercase letters, digits, dashes and underscores"
-        )
+        raise UsageError("-datacenter can have up to 63 letters, digits, dashes and underscores")
     validate_hosts(hosts)
     directory.create(datacenter, hosts, primary)
     _print_hosts(directory, hosts)

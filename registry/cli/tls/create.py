@@ -80,7 +80,7 @@ def create_authority(call: Invocation) -> None:
     switch("cli", "Create a certificate for the command line and other HTTPS clients."),
     switch("client", "Create a certificate for a client agent."),
     Flag("days", "Days until the certificate expires; default 365.", integer, CERTIFICATE_DAYS),
-    Flag("dc", "Datacenter; default dc1.", default="dc1"),
+    Flag("dc", "Datacenter; default dc1.", str.lower, "dc1"),
     _DOMAIN_FLAG,
     Flag("key", "Key of the authority; default DOMAIN-agent-ca-key.pem.", metavar="path"),
     Flag("node", "With -server: add the name NODE.server.DC.DOMAIN.", default=""),

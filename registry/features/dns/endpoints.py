@@ -90,7 +90,7 @@ def _lookup(request: ApiRequest, rules: Rules) -> Lookup:
     name = _NAME.of(request)
     tag = _TAG.of(request)
     limits.NAME.validate(len(tag), "tag")  # the response repeats it for each instance
-    datacenter = DATACENTER.of(request)
+    datacenter = DATACENTER.of(request).lower()
     lookup = explanation.lookup_of(name, rules)
     if lookup and lookup.kind is LookupKind.QUERY:
         raise _PREPARED.error(name, lookup.name)

@@ -22,7 +22,7 @@ from registry.http.endpoints.agent_services import (
     sync_origin,
     sync_token,
 )
-from registry.http.endpoints.misdirected import ELSEWHERE, validate_right_agent
+from registry.http.endpoints.misdirected import ELSEWHERE, NAME_FOR_ID, validate_deregistration
 from registry.http.operations import (
     ACL_HEADERS,
     TEXT,
@@ -116,6 +116,7 @@ async def register(request: ApiRequest) -> None:
     "/v1/agent/check/deregister/",
     _CHECK,
     ELSEWHERE,
+    NAME_FOR_ID,
     ErrorResponse(500, "CheckID missing"),
     ErrorResponse(404, "Unknown check ID …"),
     WRITE_EACH,
@@ -125,7 +126,7 @@ async def deregister(request: ApiRequest) -> None:
     """Deregister a check; succeeds if no node has it."""
     local = request.agent.local
     permissions = await local_permissions(request)
-    await validate_right_agent(request, "check")
+    await validate_deregistration(request, "check")
     authorize = partial(permissions.validate_check_change, request.argument)
     remove = partial(
         local.remove_check, request.argument, sync_token(request), authorize, sync_origin(request)

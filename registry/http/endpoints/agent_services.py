@@ -26,7 +26,7 @@ from registry.config.definition_reader import read_service
 from registry.config.definition_rules import service_warnings, validate_service
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, filter_headers, json_response
-from registry.http.endpoints.misdirected import ELSEWHERE, validate_right_agent
+from registry.http.endpoints.misdirected import ELSEWHERE, NAME_FOR_ID, validate_deregistration
 from registry.http.operations import (
     ACL_HEADERS,
     ARGUMENT,
@@ -488,6 +488,7 @@ def read_definition[Definition](
     "/v1/agent/service/deregister/",
     _SERVICE,
     ELSEWHERE,
+    NAME_FOR_ID,
     ErrorResponse(500, "ServiceID missing"),
     UNKNOWN_SERVICE,
     WRITE_EACH,
@@ -497,7 +498,7 @@ async def deregister(request: ApiRequest) -> None:
     """Deregister a service and its checks; succeeds if no node has it."""
     local = request.agent.local
     permissions = await local_permissions(request)
-    await validate_right_agent(request, "service")
+    await validate_deregistration(request, "service")
     authorize = partial(permissions.validate_service, request.argument, "write")
     remove = partial(
         local.remove_service, request.argument, sync_token(request), authorize, sync_origin(request)

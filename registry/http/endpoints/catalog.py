@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from registry.config.definition_rules import address_warnings
 from registry.http.api import ApiRequest, ApiResponse, ReadResponse, Routes, json_response
+from registry.http.endpoints.misdirected import NAME_FOR_ID, validate_catalog_deregistration
 from registry.http.operations import ErrorResponse, SuccessResponse, argument, rejections
 from registry.http.reads import (
     JsonList,
@@ -132,13 +133,17 @@ async def register(request: ApiRequest) -> ApiResponse:
     REASON,
     DATACENTER,
     json_body(object_schema(DEREGISTER_FIELDS)),
+    NAME_FOR_ID,
     ErrorResponse(500, "Must provide node"),
     is_consuls=True,
 )
 async def deregister(request: ApiRequest) -> bool:
     """Deregister a node, or one of its services or checks."""
     home, command = await read_deregistration(request)
-    return await write(in_datacenter(request, home), with_origin(request, command))
+    there = in_datacenter(request, home)
+    if command.service_id:
+        await validate_catalog_deregistration(there, command.node, command.service_id)
+    return await write(there, with_origin(request, command))
 
 
 @routes.get("/v1/catalog/datacenters", *CONSISTENCY, CACHED, SuccessResponse(list[str]))

@@ -131,8 +131,9 @@ def _validate_no_namespace(request: ApiRequest) -> None:
 def in_datacenter(request: ApiRequest, name: str) -> ApiRequest:
     """Return the request with its caller in another datacenter; "" keeps the current one.
 
-    Names are lower-case; other spellings are unknown.
+    The name may have any letter case, as in the agent's setting.
     """
+    name = name.lower()
     if not name or name == request.caller.datacenter:
         return request
     options = replace(request.options, datacenter=name)

@@ -84,7 +84,7 @@ async def read_registration(request: ApiRequest) -> Register:
     checks = list(given.pop("checks", ()))
     if (check := given.pop("check", None)) is not None:
         checks.append(check)
-    given["datacenter"] = given.get("datacenter") or request.caller.datacenter
+    given["datacenter"] = given.get("datacenter", "").lower() or request.caller.datacenter
     given.setdefault("node", "")
     return Register(**given, checks=tuple(checks))
 

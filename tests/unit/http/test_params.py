@@ -138,7 +138,6 @@ def test_discovery_may_be_stale_by_configuration(query: bytes, path: str, mode: 
         (b"wait=1", {}, 400, "Invalid wait time" + UNIT),
         (b"max_stale=%22%5C", {}, 400, 'Invalid max_stale value "\\"\\\\"' + UNIT),
         (b"dc=nowhere", {}, 500, "No path to datacenter"),
-        (b"dc=DC1", {}, 500, "No path to datacenter"),
         (
             b"stale&consistent&index=x",
             {"cache_control": "max-age=abc"},
