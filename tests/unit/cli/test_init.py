@@ -214,7 +214,7 @@ def test_no_file_changes_while_no_server_answers(cli: RunCommand) -> None:
         ("-server=a=127.0.0.1 -client=web", "loopback address to all hosts or to none"),
         ("-server=a=127.0.0.1 -client=web=10.0.0.4", "each host is NAME=127.0.0.N"),
         ("-create-tokens", "run registry init first"),
-        ("-datacenter=West", "-datacenter can have"),
+        ("-datacenter=west.1", "-datacenter can have"),
         ("-revive=web", "needs -create-tokens"),
         ("-add", "-add needs"),
         ("-remove", "-remove needs"),

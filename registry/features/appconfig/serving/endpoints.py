@@ -1,6 +1,5 @@
 """`/v1/appconfig/APP`, the reports of instances, and `/v1/release/status/APP`."""
 
-from contextlib import suppress
 from functools import cache, partial
 from typing import Annotated, Final
 
@@ -228,11 +227,11 @@ async def _with_reported_profiles(
     """Return the selection with the profiles of its instance, and a warning if they are unknown."""
     app, _, instance, _ = selection
     query = ReportedProfiles(app=app, instance=instance, node=known_node(request.agent, selection))
-    reported: list[tuple[str, ...]] = []
-    with suppress(ServerTooOld):
-        reported = (
-            await ask(request, query, replace(request.options, min_index=0, wait_ms=0))
-        ).value
+    options = replace(request.options, min_index=0, wait_ms=0)
+    try:
+        reported = (await ask(request, query, options)).value
+    except ServerTooOld:
+        return selection, "The servers are too old to look up profiles, so no profile is used."
     if len(reported) > 1:
         raise _SEVERAL_NODES.error(instance)
     if not reported:
