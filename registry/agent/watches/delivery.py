@@ -151,12 +151,14 @@ class Delivery:
         if is_new or str(failure) != self.status.error:
             logger.log(
                 logging.WARNING if will_retry else logging.ERROR,
-                "watch handler failed: watch=%r error=%r will_retry=%s %s%s",
+                "watch handler failed: watch=%r error=%r will_retry=%s %s; `registry reload` runs "
+                "the handler again"
+                if needs_reload
+                else "watch handler failed: watch=%r error=%r will_retry=%s %s",
                 watch.label,
                 str(failure),
                 will_retry,
                 failure.details,
-                "; `registry reload` runs the handler again" if needs_reload else "",
                 exc_info=None if isinstance(error, HandlerFailed | RegistryError) else error,
             )
         self._failures = self._failures + 1 if will_retry else 0

@@ -29,6 +29,7 @@ from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
 from registry.values.definitions import WatchDefinition, unpack_settings
+from registry.values.reporting.log_fields import LogFields
 from registry.values.text.durations import SECOND, format_duration
 from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 
@@ -60,8 +61,8 @@ class ExecHandler:
                     self._args, output, errors, stdin=data + b"\n", variables=variables
                 )
         except (CannotStart, Overloaded) as error:
-            details = f"handler={self._program} cause={error}"
-            raise HandlerFailed("cannot run the program", details) from error
+            fields = LogFields(handler=self._program, cause=error)
+            raise HandlerFailed("cannot run the program", fields) from error
         if self._logs_output:
             text = output.marked_text()
             logger.debug("watch handler output: handler=%s output=%s", self._program, text)
@@ -85,7 +86,7 @@ class HttpHandler:
     async def __call__(self, index: int, data: bytes) -> None:
         host = _origin(self._definition.http_path)
         timeout_ns = self._definition.http_timeout_ns
-        details = f"handler={host}"
+        details = LogFields(handler=host)
         response = Response(OutputTail(OUTPUT_BYTES_MAX))
         # Once the status has arrived, it alone decides, even if the body breaks off.
         try:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from registry.values.definitions import WatchDefinition
+from registry.values.reporting.log_fields import LogFields
 
 #: The index, the value, and a text that says why data is hidden or missing, or "".
 Results = AsyncIterator[tuple[int, Any, str]]
@@ -18,7 +19,9 @@ class HandlerFailed(Exception):
     `is_transient` means that the handler was unreachable or busy, so another try may succeed.
     """
 
-    def __init__(self, text: str, details: str = "", *, is_transient: bool = False) -> None:
+    def __init__(
+        self, text: str, details: LogFields | str = "", *, is_transient: bool = False
+    ) -> None:
         super().__init__(text)
         self.details = details
         self.is_transient = is_transient

@@ -122,14 +122,20 @@ def test_the_text_format_quotes_a_value_that_looks_like_fields():
     assert line.endswith(r'x: id="a \"b\" c=d" url=/?e=f')
 
 
-def format_strings():
-    """Yield the place and the first argument of each log call in the agent and the plugins."""
+def log_calls():
+    """Yield the place, the format string and the further arguments of each of our log calls."""
     top = Path(__file__).parents[4]
     for path in (*top.glob("registry/**/*.py"), *top.glob("plugins/*/registry_*/**/*.py")):
         if not re.search(r"log\w*(\(.*\))?\.\w+\(", source := path.read_text(), re.IGNORECASE):
             continue
-        for node in ast.walk(ast.parse(source)):
+        nodes = [
+            node for node in ast.walk(ast.parse(source)) if type(node) in (ast.Assign, ast.Call)
+        ]
+        assigned = {}
+        for node in sorted(nodes, key=lambda node: node.lineno):
             match node:
+                case ast.Assign([ast.Name(name)], value):
+                    assigned[name] = value
                 case ast.Call(ast.Attribute(logger, method), [_, *_] as args) if method in (
                     "debug",
                     "info",
@@ -138,23 +144,28 @@ def format_strings():
                     "exception",
                     "log",
                 ) and re.search(r"(?<!cata)log", ast.unparse(logger)):
-                    yield f"{path}:{node.lineno}", args[method == "log"]
+                    first, *rest = args[method == "log" :]
+                    if isinstance(first, ast.Name):
+                        first = assigned.get(first.id, first)
+                    yield f"{path}:{node.lineno}", first, rest
 
 
 def test_no_value_of_any_log_call_forges_a_field():
-    calls = list(format_strings())
+    calls = list(log_calls())
     assert len(calls) > 300
-    for place, first in calls:
-        assert isinstance(first, ast.Constant | ast.Name | ast.Attribute | ast.IfExp), place
-        if isinstance(first, ast.Constant) and "%s=" not in first.value:
-            kinds = re.findall(r"%[-\d.]*([a-z])", first.value)
-            plain, forged = (
-                json_parts(first.value, *(text if kind in "sr" else 1 for kind in kinds))[1]
-                for text in ("TEXT", FORGED)
-            )
-            assert forged == {key: text.replace("TEXT", FORGED) for key, text in plain.items()}, (
-                place
-            )
+    for place, first, rest in calls:
+        assert not isinstance(first, ast.JoinedStr | ast.BinOp | ast.Call), f"{place}: not constant"
+        if not isinstance(first, ast.Constant) or "%s=" in first.value:
+            continue
+        assert rest or not re.search(r"\w=\S*$", first.value), f"{place}: a field needs an argument"
+        kinds = re.findall(r"%[-\d.]*([a-z])", first.value)
+        plain, forged = (
+            json_parts(first.value, *(text if kind in "sr" else 1 for kind in kinds))[1]
+            for text in ("TEXT", FORGED)
+        )
+        assert forged.keys() == plain.keys(), place
+        for key, text in plain.items():  # a placeholder such as %.12s keeps only the start
+            assert text.replace("TEXT", FORGED).startswith(forged[key]), place
 
 
 @pytest.mark.parametrize(

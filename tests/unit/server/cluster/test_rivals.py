@@ -85,3 +85,10 @@ def test_a_repeated_recovery_remembers_the_servers_of_the_first(tmp_path: Path) 
 def test_a_damaged_list_does_not_stop_the_server(tmp_path: Path) -> None:
     (tmp_path / "former-servers.json").write_text("{")
     assert read_former_servers(tmp_path).current() == ()
+
+
+def test_the_former_address_of_a_moved_server_outlasts_later_recoveries(tmp_path: Path) -> None:
+    moved = Peer("own", "10.0.9.1:8300")
+    add_former_servers(tmp_path, [OWN, OTHER], [moved, OTHER])
+    add_former_servers(tmp_path, [moved, OTHER], [moved])
+    assert read_former_servers(tmp_path).originals == (OWN,)
