@@ -56,7 +56,7 @@ SENTENCES: Final[dict[Cause, str]] = {
     "no-change": "it changes no value, so it needs no rollout",
     "unused-profiles": "it changes only profiles that no instance uses, so it needs no rollout",
     "no-instance": "no instance is registered, so no health check can roll it back. "
-    "If a service with another name reads it, list that under `services` in the manifest",
+    "If a service reads it without reports, list that under `services` in the manifest",
     "no-follower": f"no healthy instance is known to reload its configuration; {NEXT_START}",
     "left-untried": "no healthy instance was known to reload its configuration, and {detail} of "
     "the instances left after getting the release. If it made them exit, run "

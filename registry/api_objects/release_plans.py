@@ -155,6 +155,8 @@ class ReleaseOutcomeObject(ApiObject, frozen=True):
     applications are in it, but belong to another repository and are left alone.
 
     A rollback `Undoes` one release, and `AlsoEnds` lists the releases that must end with it.
+    `RestartCount` instances may have such a release, and are not known to reload their
+    configuration. `Restarts` names up to 20 of them that the token may read.
     """
 
     number: int
@@ -169,6 +171,8 @@ class ReleaseOutcomeObject(ApiObject, frozen=True):
     warnings: list[str]
     undoes: int = 0
     also_ends: list[int] = msgspec.field(default_factory=list)
+    restart_count: int = 0
+    restarts: list[str] = msgspec.field(default_factory=list)
 
 
 class ReleasePlanObject(ReleaseOutcomeObject, frozen=True, kw_only=True):
@@ -177,6 +181,7 @@ class ReleasePlanObject(ReleaseOutcomeObject, frozen=True, kw_only=True):
     `More`: changes may be missing, because they are too many or the token may not read them. If
     files are `Missing`, nothing else is known yet: ask again with their content. A rollback has
     `Choices` if a release waits for approval, and the request names neither `Release` nor `To`.
+    Its `ChangedProfiles` are the reported sets of profiles whose values or whole files change.
     """
 
     missing: list[str]
@@ -186,3 +191,4 @@ class ReleasePlanObject(ReleaseOutcomeObject, frozen=True, kw_only=True):
     overrides: list[ReleaseDriftObject]
     more: bool
     choices: list[RollbackChoiceObject] = msgspec.field(default_factory=list)
+    changed_profiles: list[str] = msgspec.field(default_factory=list)

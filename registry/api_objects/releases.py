@@ -74,7 +74,8 @@ class OverrideObject(ApiObject, frozen=True):
 class ReleaseContentObject(ApiObject, frozen=True):
     """A release with its files. `Files`, `Binary` and `Digests` are as in `apply`.
 
-    `More` means that the token may not read all files.
+    `More` means that the token may not read all files, or that the servers have kept only those of
+    the applications that the release has changed.
     """
 
     release: ReleaseObject

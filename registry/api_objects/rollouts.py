@@ -130,6 +130,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
     `Canary`: the instance gets the release of the running rollout. `Follows`: it takes a new
     release while it runs, so a rollout can try it. `Rejected` is the release of its `Error`.
     `Warning` names its profiles that select nothing, and variables that its program does not get.
+    `Excused`: it is out of service, but not because of a release that was just rolled back.
     """
 
     node: str
@@ -146,6 +147,7 @@ class ReleaseReportObject(ApiObject, frozen=True, omit_defaults=True):
     rejected: int = 0
     time: str = ""
     warning: str = ""
+    excused: bool = False
 
 
 class ReleaseStatusObject(ApiObject, frozen=True, omit_defaults=True):

@@ -184,8 +184,13 @@ class Configurations(Protocol):
         ...
 
     async def has_instance(self, app: str, instance: str) -> bool:
-        """Whether an instance with this id is registered for the application. Needs what `report`
-        needs, and is False if the token may not write the instance's service."""
+        """Whether the service with the application's name, or one under `rollout.services`, has an
+        instance with this id. Needs what `report` needs, and is False if the token may not write
+        the instance's service."""
+        ...
+
+    def reported_applications(self) -> Read[Sequence[str]]:
+        """The applications that an instance has reported. Each needs "read" on `config/APP/`."""
         ...
 
     def reports(self, app: str) -> Read[Sequence[InstanceReport]]:

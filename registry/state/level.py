@@ -57,6 +57,12 @@ def _reached_key(level: int) -> bytes:
     return _TABLE + b"reached/%d" % level
 
 
+def reached_index(reader: Reader, level: int) -> int:
+    """Return the index at which the state has reached a level; 0 if it has not."""
+    raw = reader.get(_reached_key(level))
+    return 0 if raw is None else decode_u64(raw)
+
+
 def _level_error(level: int) -> str | None:
     if level <= FEATURE_LEVEL:
         return None

@@ -14,6 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from registry.cli.main import main
 from registry.client import Client
 from registry.testing.agent_thread import agent_thread
 from registry.testing.ports import free_ports
@@ -343,3 +344,46 @@ def test_a_new_sidecar_ends_the_restart_of_one_that_was_killed(agent: Client) ->
         assert [each[:8] for each in agent.get("/v1/agent/checks").json()] == ["service:"]
         Path("listed").unlink()
     assert Path("listed").read_text().strip() == "[]"  # SIGTERM stops it in the same way
+
+
+def worker(*flags: str) -> list[str]:
+    """A program without a port, which exits if its variable is `fatal`."""
+    options = ["web", "-settle=0", "-drain=0s", "-env=MODE", *flags]
+    program = 'echo "$MODE" >> log; test "$MODE" != fatal && exec sleep 600'
+    return [
+        sys.executable,
+        "-m",
+        "registry",
+        "appconfig",
+        "exec",
+        *options,
+        "--",
+        "sh",
+        "-c",
+        program,
+    ]
+
+
+def test_a_value_that_crashes_only_the_workers_is_rolled_back(
+    agent: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
+    release(agent, {"default.yaml": "mode: good"})
+    first, second = (worker("-register", "-service=mailer", f"-instance={it}") for it in "ab")
+    with running(*first), running(*second):
+        for name in "ab":
+            wait_for_report(agent, Instance=name, Release=1, Health="passing")
+        assert main(["release", "set", "web", "mode=fatal"]) == 3
+    assert "in the service mailer" in capsys.readouterr().out
+    assert Path("log").read_text().count("fatal") == 1
+
+
+def test_a_rollback_skips_an_instance_whose_sidecar_was_stopped(
+    agent: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for mode in "good", "wrong":
+        release(agent, {"default.yaml": f"mode: {mode}"})
+    agent.put("/v1/agent/service/register", json_body={"Name": "web"})
+    with running(*worker("-instance=web")):
+        wait_for_report(agent, Release=2, State="applied")
+    assert main(["release", "rollback", "web"]) == 0
+    assert "Skipped" in capsys.readouterr().out

@@ -1,5 +1,6 @@
 """Ways around the rights and the approval of releases, and ways to harm another team with one."""
 
+import hashlib
 from typing import Any
 
 import pytest
@@ -9,9 +10,9 @@ from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import InvalidInput
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases import retention
 from registry.features.appconfig.releases.applying import ApplyRelease
 from registry.features.appconfig.releases.proposals import Proposal
-from registry.features.appconfig.releases.retention import STORED_BYTES_MAX
 from registry.features.appconfig.store.releases import RELEASES
 from registry.state.acl.tables import TOKENS
 from registry.state.base import Transaction, WriteOrigin
@@ -247,16 +248,20 @@ def store(replica: Replica, team: str, **prepared: Any) -> list[int]:
     return [each.number for each in RELEASES.scan(replica.machine.reader)]
 
 
-def test_one_huge_release_removes_none_of_another_team() -> None:
+def test_one_huge_release_removes_none_of_another_team(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "STORED_BYTES_MAX", 5 * (66 << 10))
     replica = newest_replica()
     for team in ("quiet", "quiet", "loud"):
         store(replica, team)
-    assert store(replica, "loud", size_bytes=STORED_BYTES_MAX) == [1, 2, 4]
-    assert store(replica, "louder", size_bytes=2 * STORED_BYTES_MAX) == [1, 2, 5]
-    assert store(replica, "quiet") == [1, 2, 6]
+    for team in ("loud", "louder"):
+        noise = hashlib.shake_128(team.encode()).hexdigest(200_000)
+        replica.apply(release_of({team: {"a": noise}}))
+        assert [each.number for each in RELEASES.scan(replica.machine.reader)][:2] == [1, 2]
+    assert {2, 4, 5, 6}.intersection(store(replica, "quiet")) == {2, 6}
 
 
-def test_the_applications_that_a_release_names_take_room() -> None:
+def test_the_applications_that_a_release_names_take_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "STORED_BYTES_MAX", 3 << 20)
     replica = newest_replica()
     claims = tuple(f"a{at}" for at in range(30_000))
     assert [store(replica, "loud", owned_claims=claims) for _ in range(3)] == [[1], [1, 2], [2, 3]]

@@ -17,15 +17,15 @@ from typing import Final
 
 import httpx
 
-from registry.errors import InvalidInput, RegistryError
+from registry.errors import RegistryError
 from registry.hooks import PluginContext
 from registry.plugin_api import InstanceHealth, InstanceReport, set_peer_rules, task_group
 
 from .settings import REFRESH_META, RefreshSettings
 
-#: The most services that are followed. Each takes one of the blocking reads that all plugins share.
-SERVICES_MAX: Final = 4096
-#: The most concurrent refresh requests per service, and in total.
+#: The most applications that are followed. Each takes one of the plugins' shared blocking reads.
+APPLICATIONS_MAX: Final = 4096
+#: The most concurrent refresh requests per application, and in total.
 AT_ONCE, ALL_AT_ONCE = 4, 256
 TIMEOUT_S: Final = 30.0
 #: The pause before each attempt.
@@ -53,15 +53,16 @@ class Refresher:
 
     async def run(self) -> None:
         async with self._transport:
-            await _for_each(self._services(), self._follow)
+            await _for_each(self._applications(), self._follow)
 
-    async def _services(self) -> AsyncIterator[Collection[str]]:
+    async def _applications(self) -> AsyncIterator[Collection[str]]:
         names: list[str] = []
-        async for listed in self._api.catalog.services().watch():
-            names = [each for each in dict.fromkeys([*names, *listed]) if each in listed]
-            if len(names) > SERVICES_MAX:  # keep the services that are already followed
-                self._context.logger.warning("Only %d services are refreshed", SERVICES_MAX)
-            yield set(names[:SERVICES_MAX])
+        async for listed in self._api.configurations.reported_applications().watch():
+            reported = set(listed)
+            names = [name for name in dict.fromkeys([*names, *listed]) if name in reported]
+            if len(names) > APPLICATIONS_MAX:  # keep the applications that are already followed
+                self._context.logger.warning("Only %d applications are refreshed", APPLICATIONS_MAX)
+            yield set(names[:APPLICATIONS_MAX])
 
     async def _follow(self, app: str) -> None:
         await _for_each(
@@ -69,13 +70,10 @@ class Refresher:
         )
 
     async def _outdated(self, app: str) -> AsyncIterator[Collection[_Outdated]]:
-        try:
-            read = self._api.configurations.reports(app)
-        except InvalidInput:
-            return  # the service's name is not a valid application name
-        async for reports in read.watch():
+        async for reports in self._api.configurations.reports(app).watch():
             old = {(it.node, it.instance): it for it in reports if it.release != it.served_release}
-            instances = await self._instances(app) if old else ()
+            services = sorted({report.service for report in old.values()})
+            instances = [each for name in services for each in await self._instances(name)]
             yield {
                 (report, _registered(each))
                 for each in instances
@@ -83,9 +81,9 @@ class Refresher:
                 and (report := old.get((each.service.node, each.service.id)))
             }
 
-    async def _instances(self, app: str) -> Sequence[InstanceHealth]:
+    async def _instances(self, service: str) -> Sequence[InstanceHealth]:
         # Use a watch for this single read, because it retries through an outage.
-        async with aclosing(self._api.health.service(app).watch()) as lists:
+        async with aclosing(self._api.health.service(service).watch()) as lists:
             return await anext(lists)
 
     async def _refresh(self, app: str, slots: asyncio.Semaphore, outdated: _Outdated) -> None:

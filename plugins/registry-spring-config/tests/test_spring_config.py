@@ -284,6 +284,22 @@ async def test_a_rollout_and_its_rollback_refresh_only_the_chosen_instance(
     assert instances.asked == ["POST /a/refresh"] * 2
 
 
+async def test_a_release_of_a_second_application_refreshes_the_instance(
+    agent: Guarded, instances: Instances
+) -> None:
+    await allow_refreshing(agent)
+    await instances.start(agent, "a", "/a/refresh", "prod", "127.0.0.1")
+    await instances.start(agent, "b", "/b/refresh", "prod", "127.0.0.1")
+    await agent.ok(f"{GET}/instance=a/my-shop,base/prod")
+    await agent.until("release/status/base", lambda it: it["Instances"])
+    made = await agent.ok(
+        "PUT release/apply", body={"Files": FILES | {"base/default.yaml": "a: 2"}}
+    )
+    assert [each["State"] for each in made["Applications"]] == ["running"]
+    await until(lambda: instances.asked)
+    assert instances.asked == ["POST /a/refresh"]
+
+
 @pytest.mark.slow
 async def test_a_paced_rollback_refreshes_each_instance_in_its_turn(
     agent: Guarded, instances: Instances

@@ -157,12 +157,17 @@ def _supervise(
         following = call["settle"] / 1e9, events.put
         threading.Thread(target=sidecar.follow, args=following, name="follow", daemon=True).start()
     try:
-        return supervisor.run(first)
+        status = supervisor.run(first)
     except OSError as error:
         _say(f"{name}: {error.strerror or error}")
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
     finally:
         sidecar.ended.set()
+    if supervisor.is_ending:
+        sidecar.reporter.close()
+        with suppress(RegistryError):  # a rollback then waits for the instance
+            instance.report_stop()
+    return status
 
 
 def _heartbeat(instance: Instance) -> Heartbeat | None:

@@ -178,7 +178,7 @@ def instance_of(
         raise UsageError(
             "-register needs -port or -health. If the service is already registered, give only "
             "-instance=ID. For a program without a port, such as a worker, "
-            "give -instance=ID and -service=NAME, and list NAME in the manifest's rollout.services"
+            "give -instance=ID and -service=NAME"
         )
     call.warns_of_filter = False  # the agent hides only other services and their checks
     name = call["instance"]

@@ -30,10 +30,7 @@ _LOOKUP_S = 5.0
 #: A heartbeat expires after two intervals and this time.
 _HEARTBEAT_SLACK_NS = 10 * SECOND
 _HAS_EXITED = {"Status": CRITICAL, "Output": "The program has exited."}
-_UNKNOWN_INSTANCE = (
-    "this instance takes no part in rollouts: it is not registered, or its service is neither "
-    "named like the application nor listed in the manifest's rollout.services"
-)
+_UNKNOWN_INSTANCE = "this instance takes no part in rollouts, because it is not registered"
 
 
 class _Owner(enum.Enum):
@@ -199,7 +196,16 @@ class Instance:
             "Unfilled": list(report.unfilled[:NAMES_MAX]),
             "ChangesLeftOut": list(report.changes_left_out[:NAMES_MAX]),
         }
-        body = without_unset(fields) | {"Follows": self.follows, "Applied": report.is_applied}
+        return self._send(fields, follows=self.follows, is_applied=report.is_applied)
+
+    def report_stop(self) -> None:
+        """If the instance stays registered, say that it runs nothing, so no rollback awaits it."""
+        if self.id and self.follows and self.is_guest:
+            fields = {"Instance": self.id, "Node": self.node, "Profiles": self.profiles}
+            self._send(fields, follows=False, is_applied=True)
+
+    def _send(self, fields: dict[str, Any], *, follows: bool, is_applied: bool) -> bool:
+        body = without_unset(fields) | {"Follows": follows, "Applied": is_applied}
         path = f"{key_path('/v1/appconfig', self.app)}/running"
         response = self.client.put(path, json_body=body, timeout=RESPONSE_S)
         return "x-registry-waiting" not in response.headers

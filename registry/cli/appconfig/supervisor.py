@@ -137,7 +137,7 @@ class Supervisor:
         self._passed_at: dict[int, float] = {}
         self._discovery = discovery
         self._is_applied = False
-        self._is_ending = False
+        self.is_ending = False  # whether a signal has told the supervisor to end
         self._is_stopping = False
         #: When to kill the program, once it has got the stop signal.
         self._kill_at: float | None = None
@@ -183,7 +183,7 @@ class Supervisor:
                     )
                 is_unchanged = self._newest is first and self._on_trial() in (0, first.release)
                 is_done = status == 0 and is_unchanged  # a job that simply finished
-                if self._is_ending or is_done or self._has_ended_on_signal(status):
+                if self.is_ending or is_done or self._has_ended_on_signal(status):
                     return status
                 if not self._is_stopping and not self._is_rolled_back(status):
                     return status
@@ -233,10 +233,10 @@ class Supervisor:
         if number == signal.SIGINT and _is_from_terminal(number):
             # The program has got Ctrl-C too. It may run on, or take any time to end.
             self._passed_at[number] = math.inf
-            self._is_ending |= self._is_stopping
+            self.is_ending |= self._is_stopping
             return
-        was_ending = self._is_ending
-        self._is_ending = was_ending or number in self._ending
+        was_ending = self.is_ending
+        self.is_ending = was_ending or number in self._ending
         if number not in self._ending:
             self._passed_at[number] = time.monotonic()
             if not _is_from_terminal(number):
@@ -250,7 +250,7 @@ class Supervisor:
         self._is_stopping = True
         if self._discovery:
             drained = Drained(program)
-            self._discovery.leave(lambda: self._events.put(drained), is_final=self._is_ending)
+            self._discovery.leave(lambda: self._events.put(drained), is_final=self.is_ending)
         else:
             self._send_stop_signal(program)
 
@@ -271,7 +271,7 @@ class Supervisor:
     def _take(self, change: Changed, program: Program) -> None:
         is_same = change.variables == self._newest.variables
         self._newest = change
-        if self._is_ending or self._is_stopping:
+        if self.is_ending or self._is_stopping:
             return
         self._is_applied &= not change.has_new_files
         if is_same and (change.is_reloaded or not change.has_new_files):

@@ -172,7 +172,7 @@ def export(call: Invocation) -> None:
     if found.overrides:
         warn(f"its overrides and secrets are in no file: see `registry release show {number}`")
     if found.more:
-        warn("the token may not read all of its applications")
+        warn("some applications are missing: the token may not read them, or they are not stored")
     print(f"Success! Wrote release {number} to {root}")
 
 

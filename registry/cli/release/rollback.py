@@ -6,9 +6,13 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from registry.api_objects.reasons import choices_text
-from registry.api_objects.release_plans import ReleasePlanObject, RollbackChoiceObject
+from registry.api_objects.release_plans import (
+    ReleaseOutcomeObject,
+    ReleasePlanObject,
+    RollbackChoiceObject,
+)
 from registry.api_objects.releases import ReleaseObject, ReleaseStandingObject
-from registry.api_objects.rollouts import ReleaseStatusObject
+from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.cli.command import (
     FORMAT,
     CommandError,
@@ -19,19 +23,20 @@ from registry.cli.command import (
 )
 from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of
-from registry.cli.release.outcomes import UNFINISHED, Follower
+from registry.cli.release.outcomes import UNFINISHED, UNTRIED, Follower
 from registry.cli.release.plans import names_text, releases_text, warn
 from registry.cli.release.rollouts import (
     REASON,
     application_argument,
     named_release,
-    read_application,
     release_number,
 )
 from registry.cli.release.sending import apply_plan, report, review, send
 from registry.cli.responses import decode
 from registry.client import key_path
 from registry.errors import RegistryError
+from registry.values.catalog import CRITICAL
+from registry.values.health.capacity import MAINTENANCE
 from registry.values.text.goflags import Flag, switch
 
 
@@ -59,8 +64,11 @@ def rollback(call: Invocation) -> int:
 
     Its secrets stay as they are, and so do all other applications. After a rollback of files, new
     files are held: revert or correct the change, and then run `release resume`. While a release
-    waits for approval, it needs -release or -to. It waits for the instances, and exits with 4 if
-    one of them has not gone back within the grace time.
+    waits for approval, it needs -release or -to.
+
+    It waits for the instances, except those that are stopped or in maintenance. It exits with 4 if
+    one has not gone back within the grace time, and with 5 if one needs a restart. In both cases
+    the rollback is done, and must not be repeated.
 
     $ registry release rollback web -release=42
     $ registry release rollback web -to=41
@@ -86,15 +94,24 @@ def rollback(call: Invocation) -> int:
             "leave out -to"
         )
     outcome = apply_plan(call, {**body, "Base": found.base})
-    late = []
-    if not (call["detach"] or call["now"]):
-        for each in outcome.value.applications:
-            if each.state != "waiting":
-                Follower(call, each.release).wait_for_return(app)
-                late = _late_instances(call, app, found)
-    status = report(call, outcome, waits=False, status=UNFINISHED if late else 0)
+    waits = not (call["detach"] or call["now"])
+    started = [each for each in outcome.value.applications if each.state != "waiting"]
+    for each in started if waits else ():
+        Follower(call, each.release).wait_for_return(app)
+    instances = _instances(call, app) if started and waits else []
+    late = _late(instances, found)
+    problem = UNFINISHED if late else UNTRIED if outcome.value.restart_count else 0
+    status = report(call, outcome, waits=False, status=problem)
+    if (skipped := list(filter(_is_skipped, instances))) and not call.wants_json:
+        screen.say(f"Skipped as stopped, in maintenance or down before: {_names(skipped)}")
+    if down := [it for it in instances if it.health == CRITICAL and not _is_skipped(it)]:
+        warn(f"still down: {_names(down)}")
     if late:
-        warn(f"not gone back yet: {names_text(late)}. See `registry release status {app}`")
+        warn(f"not gone back yet: {_names(late)}. See `registry release status {app}`")
+    if outcome.value.restart_count:
+        warn(_restart_text(outcome.value))
+    if problem:
+        warn("the rollback itself is done. Do not repeat it: that would undo another release")
     return status
 
 
@@ -104,7 +121,7 @@ def _plan(call: Invocation, app: str, body: dict[str, Any], named: int | None) -
     The plan's `Base` holds the servers to the releases that it lists. So `Release`, which needs a
     finished upgrade, is sent only if the plan without it is about another release.
     """
-    usual = _planned(call, app, body)
+    usual = _planned(call, body)
     if named is None:
         if usual.choices:
             text = f"A release of {app} waits for approval. {choices_text(app, usual.choices)}"
@@ -115,30 +132,27 @@ def _plan(call: Invocation, app: str, body: dict[str, Any], named: int | None) -
     if (choice := next(own, None)) and choice.release == usual.undoes:
         return usual
     if choice is None:
-        if found_again := _attempt(call, app, body, Release=named):  # a rollout's second number
-            return _planned(call, app, body, Release=found_again.undoes)
+        if found_again := _attempt(call, body, Release=named):  # a rollout's second number
+            return _planned(call, body, Release=found_again.undoes)
         text = f"A rollback of {app} would not undo release {named or 'current'}"
         raise CommandError(
             f"Error! {text}, so nothing was rolled back. {choices_text(app, choices)}"
         )
-    if _attempt(call, app, body, Release=usual.undoes):
-        return _planned(call, app, body, Release=named)
+    if _attempt(call, body, Release=usual.undoes):
+        return _planned(call, body, Release=named)
     return _plan_in_open_upgrade(call, app, body, choice, usual)
 
 
-def _planned(call: Invocation, app: str, body: dict[str, Any], **fields: int) -> ReleasePlanObject:
+def _planned(call: Invocation, body: dict[str, Any], **fields: int) -> ReleasePlanObject:
     """Add these fields to the rollback in `body`, and plan it."""
     body["Rollback"] = body["Rollback"] | fields
-    found = decode(send(call, "plan", body), ReleasePlanObject)
-    return found if found.undoes else _completed(call, app, found, body)
+    return decode(send(call, "plan", body), ReleasePlanObject)
 
 
-def _attempt(
-    call: Invocation, app: str, body: dict[str, Any], **fields: int
-) -> ReleasePlanObject | None:
+def _attempt(call: Invocation, body: dict[str, Any], **fields: int) -> ReleasePlanObject | None:
     """Like `_planned`, but leave `body` as it is, and return None if the plan is refused."""
     with suppress(CommandError):
-        return _planned(call, app, dict(body), **fields)
+        return _planned(call, dict(body), **fields)
     return None
 
 
@@ -159,7 +173,7 @@ def _plan_in_open_upgrade(
         if number < choice.release and state_of(each) in ("applied", "promoted", "untried")
     )
     if choice.state == "served" and (to := max(earlier, default=0)):
-        found = _planned(call, app, body, To=to)
+        found = _planned(call, body, To=to)
         if found.undoes == choice.release and (found.files or found.changes or found.more):
             return found
     raise CommandError(
@@ -179,39 +193,44 @@ def _state_in(plan: ReleasePlanObject) -> Literal["running", "served"]:
     return "running" if any(each.action == "ends" for each in plan.applications) else "served"
 
 
-def _completed(
-    call: Invocation, app: str, plan: ReleasePlanObject, body: dict[str, Any]
-) -> ReleasePlanObject:
-    """Add the numbers that the plan of a leader of version 0.14 lacks, during its upgrade."""
-    states = {number: each.state for number, each in _standings(call, app).items()}
-    waiting = sorted(number for number, state in states.items() if state == "waiting")
-    served = known.release if (known := read_application(call, app)) else 0
-    undoes = next((each.release for each in plan.applications if each.action == "ends"), served)
-    choices = []
-    if waiting and "To" not in body["Rollback"]:
-        is_running = states.get(undoes) == "running"
-        choices = [
-            RollbackChoiceObject(undoes, "running")
-            if is_running
-            else RollbackChoiceObject(served, "served")
-        ]
-        choices += (RollbackChoiceObject(each, "waiting") for each in waiting)
-    others = [each for each in waiting if each != undoes]
-    return replace(plan, undoes=undoes, also_ends=others, choices=choices)
-
-
-def _late_instances(call: Invocation, app: str, plan: ReleasePlanObject) -> list[str]:
-    """Return the instances that still run an undone release, as far as the token may see them."""
+def _instances(call: Invocation, app: str) -> list[ReleaseReportObject]:
+    """Return the instances that the token may see."""
     try:
         answer = call.client.get(key_path("/v1/release/status", app)).json()
     except RegistryError:
         return []
+    return decode(answer, ReleaseStatusObject).instances
+
+
+def _is_skipped(instance: ReleaseReportObject) -> bool:
+    return instance.excused or instance.health == MAINTENANCE
+
+
+def _late(
+    instances: list[ReleaseReportObject], plan: ReleasePlanObject
+) -> list[ReleaseReportObject]:
+    """Return the instances that reload their configuration, but still run an undone release."""
     # An instance whose values stay the same need not report another release.
-    changed = {each.profile for each in plan.changes}
+    changed = {*plan.changed_profiles, *(change.profile for change in plan.changes)}
     ends_rollout = _state_in(plan) == "running"
     return [
-        each.instance
-        for each in decode(answer, ReleaseStatusObject).instances
-        if each.follows and each.release in (plan.undoes, *plan.also_ends)
-        if ends_rollout or (",".join(each.profiles) or "default") in changed
+        instance
+        for instance in instances
+        if instance.follows and instance.release in (plan.undoes, *plan.also_ends)
+        if ends_rollout or (",".join(instance.profiles) or "default") in changed
+        if not _is_skipped(instance)
     ]
+
+
+def _names(instances: list[ReleaseReportObject]) -> str:
+    return names_text([f"{instance.instance} ({instance.node})" for instance in instances])
+
+
+def _restart_text(outcome: ReleaseOutcomeObject) -> str:
+    names = outcome.restarts
+    if hidden := outcome.restart_count - len(names):
+        names = [*names, screen.counted(hidden, "further instance" if names else "instance")]
+    return (
+        f"restart what may still run release {outcome.undoes}, and is not known to reload its "
+        f"configuration: {', '.join(names)}"
+    )

@@ -32,7 +32,7 @@ from registry.features.appconfig.serving.instances import WatchInstances
 from registry.features.appconfig.serving.query import ListWholeFiles, ReadSources
 from registry.features.appconfig.serving.recording import CheckReports
 from registry.features.appconfig.serving.reported_profiles import ReportedProfiles
-from registry.features.appconfig.serving.status import ReleaseStatus
+from registry.features.appconfig.serving.status import ListReportedApplications, ReleaseStatus
 from registry.features.appconfig.store.reports import bucket_of
 from registry.features.appconfig.store.secrets import ReadSecrets
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
@@ -153,6 +153,7 @@ TESTED_QUERIES: dict[type[Query], tuple[Query, ...]] = {
     ListReleases: asked(ListReleases, app=("", "web")),
     ReleaseStatus: asked(ReleaseStatus, app=("web", "db")),
     ReportedProfiles: asked(ReportedProfiles, app=("web",), instance=("s1",), node=("", "n1")),
+    ListReportedApplications: asked(ListReportedApplications),
     GetOverrides: asked(GetOverrides, app=("web",)),
     ReadSources: asked(
         ReadSources, app=("web",), instance=("", "s1"), node=("n1",), is_node_guessed=(False, True)

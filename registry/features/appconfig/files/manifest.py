@@ -61,12 +61,15 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     grace: _Text = ""
     timeout: _Text = ""
     services: _Texts = ()
+    exclude: _Texts = ()
     approval: bool | Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] | None = None
 
     @property
     def terms(self) -> Terms:
         """The parsed steps and durations. Raises `InvalidInput` if they are invalid."""
-        return Terms.parse(self.steps, self.bake, self.grace, self.timeout, self.services)
+        return Terms.parse(
+            self.steps, self.bake, self.grace, self.timeout, self.services, self.exclude
+        )
 
 
 class Policies(Policy, frozen=True, kw_only=True):

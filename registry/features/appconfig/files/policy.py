@@ -2,12 +2,13 @@
 
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from registry.characters import literal
 from registry.errors import InvalidInput
+from registry.values.fields.levels import Since
 from registry.values.text.durations import MILLISECOND, parse_duration
 
 STEPS_MAX = 16
@@ -25,11 +26,18 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     bake_ms: int = 0  # how long the instances of a step are watched
     grace_ms: int = 0  # how long an instance may be down, to restart
     timeout_ms: int = 0  # how long an instance may take to show that the release works
-    services: tuple[str, ...] = ()  # further services whose instances read the application
+    services: tuple[str, ...] = ()  # further services that read the application, without reports
+    exclude: Annotated[tuple[str, ...], Since(8)] = ()  # services that take no part in rollouts
 
     @classmethod
     def parse(
-        cls, steps: Iterable[str], bake: str, grace: str, timeout: str, services: Iterable[str]
+        cls,
+        steps: Iterable[str],
+        bake: str,
+        grace: str,
+        timeout: str,
+        services: Iterable[str],
+        exclude: Iterable[str] = (),
     ) -> Terms:
         """Parse the terms from their text form. Raises `InvalidInput`."""
         listed = ["all" if each == "100%" else each for each in steps]
@@ -39,6 +47,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             grace_ms=_milliseconds("grace", grace),
             timeout_ms=_milliseconds("timeout", timeout),
             services=tuple(services),
+            exclude=tuple(exclude),
         )
         terms.validate()
         return terms
@@ -52,9 +61,10 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
                 )
         if self.steps[-1:] not in ((), ("all",)):
             raise InvalidInput("the last step of a rollout must be all")
-        if any(len(each) > _NAME_CHARACTERS_MAX for each in self.services):
+        names = (*self.services, *self.exclude)
+        if any(len(name) > _NAME_CHARACTERS_MAX for name in names):
             raise InvalidInput(f"a service name can have at most {_NAME_CHARACTERS_MAX} characters")
-        if len(self.steps) > STEPS_MAX or len(self.services) > SERVICES_MAX:
+        if len(self.steps) > STEPS_MAX or max(len(self.services), len(self.exclude)) > SERVICES_MAX:
             raise InvalidInput(
                 f"a rollout can have at most {STEPS_MAX} steps and {SERVICES_MAX} services"
             )

@@ -5,7 +5,7 @@
     drafting      what a proposal of files wants for each application, and who may ask for it
     assigning     the same for overrides and secrets
     rolling_back  the same for a rollback, and which releases it ends
-    approvals     refuses an approval policy that would guard nothing
+    approvals     refuses an approval policy that would guard nothing, or lock out an instance
     drafts        the result of drafting, and what the log gets of it
     packing       makes that fit into the log
     pieces        holds the parts of a release that needs several entries
@@ -22,6 +22,7 @@
     differences   in the sandbox: how single files have changed
     applying      the command that stores a release
     retention     which releases are removed to make room, and the purge of one
+    needs         the releases that are removed last
     queries       reads of stored releases
     applications  reads of applications, repositories and overrides
     schemas       the objects of the API

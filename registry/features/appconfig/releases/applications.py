@@ -19,12 +19,13 @@ from registry.features.appconfig.store.current import (
     Current,
     current_of,
     known_applications,
-    member_services,
+    named_services,
     revision_of,
     served_topics,
 )
 from registry.features.appconfig.store.objects import get_revision, packed_object
 from registry.features.appconfig.store.releases import TOPIC, get_release, may_see
+from registry.features.appconfig.store.reports import reporter_at
 from registry.features.appconfig.store.repositories import (
     REPOSITORIES,
     claimant_of,
@@ -41,7 +42,7 @@ from registry.features.appconfig.store.rights import (
 )
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
-from registry.state.catalog.records import fold
+from registry.state.catalog.records import fold, instances_of
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 
@@ -72,11 +73,24 @@ class ListApplications(
         rows = [current_of(reader, self.app)] if self.app else known_applications(reader)
         if self.service:
             service = fold(self.service)
-            rows = (each for each in rows if service in member_services(reader, each))
+            reported = _reported_by(permissions, reader, service)
+            rows = (
+                it for it in rows if it.app in reported or service in named_services(reader, it)
+            )
         # A release lists all its applications, so it must not be read again for each of them.
         origin_of = cache(partial(_time_and_message, reader))
         yield from filter(None, (_application(permissions, reader, it, origin_of) for it in rows))
         return 0
+
+
+def _reported_by(permissions: Permissions, reader: Reader, service: str) -> set[str]:
+    """Return the applications that a service's instances report, if the token may read it."""
+    return {
+        app
+        for instance in instances_of(reader, service)
+        if permissions.would_allow("service", instance.name, "read")
+        for app in reporter_at(reader, instance.node, instance.id).applications
+    }
 
 
 def _time_and_message(reader: Reader, number: int) -> tuple[str, str]:

@@ -141,6 +141,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     objects_level: Annotated[int, Since(7)] = 0
     #: If not empty, the digest of the stored pieces that have the `BULK_FIELDS`. See `packing.py`.
     pieces: Annotated[str, Since(7)] = ""
+    has_objects_of_level_8: Annotated[bool, Since(8)] = False  # see `objects_level`
 
     def completed(self, tx: Transaction) -> Prepared | None:
         """Take the fields that are in the pieces. Return None if others have replaced them."""

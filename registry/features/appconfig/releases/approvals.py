@@ -1,4 +1,4 @@
-"""Refuses an approval policy that would guard nothing."""
+"""Refuses an approval policy that would guard nothing, or lock out a running instance."""
 
 from collections.abc import Iterator
 from itertools import chain
@@ -10,8 +10,13 @@ from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.rollouts.fleet import reported_profiles
 from registry.features.appconfig.store.current import current_of, revision_of
-from registry.features.appconfig.store.profiles import used_profiles
-from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.profiles import (
+    approval_line,
+    entry_for,
+    is_unlisted,
+    used_profiles,
+)
+from registry.features.appconfig.store.revisions import Profiles, Revision
 from registry.storage.store import Reader
 
 
@@ -46,3 +51,21 @@ def _profiles_of_applications(
         else:
             revision = revision_of(reader, current_of(reader, app))
         yield used_profiles(revision).union(chain.from_iterable(reported_profiles(reader, app)))
+
+
+def locked_out_entries(draft: AppDraft, new: Revision, reader: Reader) -> dict[Profiles, str]:
+    """Return the entry that `approval` lacks for each set of profiles that only `new` refuses."""
+    return {
+        profiles: entry_for(new, profiles)
+        for profiles in (reported_profiles(reader, draft.app) if new.content.approval else ())
+        if is_unlisted(new, profiles)
+        and not (is_unlisted(draft.old, profiles) and is_unlisted(draft.base, profiles))
+    }
+
+
+def lockout_text(new: Revision, entries: dict[Profiles, str]) -> str:
+    line = approval_line((*new.content.approval, *entries.values()))
+    return (
+        f"a running instance would be refused, because it combines a guarded profile with others "
+        f"({min(entries.values())}). Write `{line}` in {MANIFEST}"
+    )

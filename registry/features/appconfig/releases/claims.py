@@ -14,15 +14,15 @@ import msgspec
 from registry.features.appconfig.files.content import MANIFEST, is_name
 from registry.features.appconfig.files.tree import Tree
 from registry.features.appconfig.store.current import CURRENT, Current
-from registry.features.appconfig.store.reports import reported_applications
+from registry.features.appconfig.store.reports import has_reports, reported_applications
 from registry.features.appconfig.store.repositories import CLAIMS, Repository, best_claim, head_of
 from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 from registry.values.text.quote import first_few
 
-#: An application that uses only shared files gets its own revision if it is a registered service
-#: and an instance has sent a report about it. At most this many do, so that registering services
-#: cannot make a release too large. The others are served from the repository's last full release.
+#: An application that uses only shared files gets its own revision if an instance has sent a
+#: report about it. At most this many do, so that reports cannot make a release too large. The
+#: others are served from the repository's last full release.
 WITHOUT_FILE_MAX: Final = 100
 _NAMED_MAX: Final = 5
 
@@ -92,12 +92,10 @@ class Ownership(msgspec.Struct, frozen=True):
         """Return the repository's applications that are *known* (DESIGN.md) after this release."""
         with_file = {*named_in(old), *named_in(new)}
         known = {app for app, row in self.rows.items() if row.is_known}.union(new.applications)
-        known.update(app for app in with_file if has_service(reader, app))
+        known.update(app for app in with_file if has_instances(reader, app))
         known = set(filter(self.owns, known))
         reporting = (app for app in reported_applications(reader) if app not in known)
-        found = [
-            it for it in reporting if is_name(it) and self.owns(it) and has_service(reader, it)
-        ]
+        found = [app for app in reporting if is_name(app) and self.owns(app)]
         room = max(0, WITHOUT_FILE_MAX - len(known - with_file))
         return sorted(known.union(found[:room]))
 
@@ -113,5 +111,6 @@ def _claimant(holders: dict[str, str], app: str) -> str:
     return holders.get(best_claim(holders, app), "")
 
 
-def has_service(reader: Reader, name: str) -> bool:
-    return next(instances_of(reader, name), None) is not None
+def has_instances(reader: Reader, app: str) -> bool:
+    """Whether a service has the application's name, or an instance reports the application."""
+    return next(instances_of(reader, app), None) is not None or has_reports(reader, app)

@@ -9,6 +9,7 @@ from functools import lru_cache, partial
 from typing import Annotated, override
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.api_objects import level_3
@@ -21,8 +22,9 @@ from registry.features.appconfig.releases.branches import BY_HAND
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.newest import directory_of, newest_files
 from registry.features.appconfig.rollouts import storage
-from registry.features.appconfig.rollouts.queries import may_read_instance
+from registry.features.appconfig.rollouts.queries import may_read_instance, shown_reason
 from registry.features.appconfig.rollouts.records import Instance, Rollout
+from registry.features.appconfig.rollouts.setbacks import FAILURES
 from registry.features.appconfig.store import commits, releases
 from registry.features.appconfig.store.commits import COMMITS, Commit, last_commit, last_commits
 from registry.features.appconfig.store.current import CURRENT, Current, current_of, revision_of
@@ -130,7 +132,7 @@ def _result(
     else:
         standings = list(_standings(reader, row))
     shown = [
-        each
+        _with_failed_services(permissions, reader, each)
         for each in standings
         if not each.application or may_read_claims(permissions, [each.application])
     ]
@@ -255,6 +257,16 @@ def _served(
     if first and first.state is State.UNTRIED and first.number >= commit.head:
         return CommitStandingObject(app, CommitState.UNTRIED, first.why.text(app), first.number)
     return CommitStandingObject(app, CommitState.SERVED, "", current.number)
+
+
+def _with_failed_services(
+    permissions: Permissions, reader: Reader, standing: CommitStandingObject
+) -> CommitStandingObject:
+    if standing.state is CommitState.TAKEN_BACK:
+        rollout = storage.get_rollout(reader, standing.application, standing.release)
+        if rollout and rollout.state in FAILURES:
+            return replace(standing, reason=shown_reason(permissions, reader, rollout))
+    return standing
 
 
 def _why_not_served(

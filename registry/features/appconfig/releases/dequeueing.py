@@ -96,7 +96,7 @@ def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
     attempt.proposal = Proposal(
         rollback=queued.app if queued.rollback_of else "",
         is_immediate=queued.is_immediate,
-        terms=replace(queued.terms, services=()),
+        terms=replace(queued.terms, services=(), exclude=()),
     )
     if (release := releases.get_release(reader, queued.number)) and release.author:
         attempt.caller = name_of(reader, release.author.accessor_id) or release.requester

@@ -21,17 +21,16 @@ from registry.features.appconfig.files.tree import ANY, Released, Tree
 from registry.features.appconfig.releases import comparing, uploads
 from registry.features.appconfig.releases.applying import Rejection
 from registry.features.appconfig.releases.approvals import validate_approved_names
-from registry.features.appconfig.releases.claims import Ownership, has_service, named_in
+from registry.features.appconfig.releases.claims import Ownership, has_instances, named_in
 from registry.features.appconfig.releases.drafts import AppDraft, Draft
 from registry.features.appconfig.releases.proposals import Plan, Proposal
-from registry.features.appconfig.rollouts.fleet import profiles_in_use
+from registry.features.appconfig.rollouts.fleet import instances_of_application, profiles_in_use
 from registry.features.appconfig.rollouts.setbacks import last_setback, trials_in
 from registry.features.appconfig.store.ambiguity import may_read_revisions
 from registry.features.appconfig.store.commits import last_commit
 from registry.features.appconfig.store.current import (
     current_of,
     known_applications,
-    member_services,
 )
 from registry.features.appconfig.store.edits import Edit
 from registry.features.appconfig.store.objects import (
@@ -91,6 +90,11 @@ class Attempt:
         """False while an upgrade from 0.14 is open. Rules that need new fields wait until then."""
         return state_level(self.snapshot) >= 7
 
+    @property
+    def has_level_8(self) -> bool:
+        """False while an upgrade from 0.15 is open."""
+        return state_level(self.snapshot) >= 8
+
     async def read[T](self, read: Callable[..., T], *args: Any) -> T:
         """Call `read(*args, reader)` in the background."""
         return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
@@ -122,7 +126,7 @@ class Attempt:
         self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
     ) -> comparing.Case:
         """Return the two revisions with the profiles that the application's instances use."""
-        used = profiles_in_use(draft.app, member_services(reader, draft.current), reader)
+        used = profiles_in_use(draft.current, reader)
         if used:  # bad files may have made the only instance of a profile deregister
             tried = (it.instance for it in trials_in(last_setback(draft.app, reader), reader))
             used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
@@ -173,6 +177,11 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     if plan.missing:
         return {}
     parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, released)
+    if not attempt.has_level_8 and any(terms.exclude for terms, _ in parsed.tree.policies.values()):
+        raise InvalidInput(
+            f"{MANIFEST}: `exclude` needs a finished upgrade. Until then, only the services that "
+            "the manifest names take part in rollouts"
+        )
     attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
     plan.warnings += parsed.warnings
     head = await attempt.read(lambda reader: last_commit(reader, attempt.proposal.repository))
@@ -232,7 +241,7 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     named = set(named_in(tree))
     for app in known:
         _take_content(attempt, own := attempt.load(app, reader), tree, reader)
-        is_used = app in named or own.base.overrides or has_service(reader, app)
+        is_used = app in named or own.base.overrides or has_instances(reader, app)
         if attempt.proposal.prunes and own.current.is_known and not is_used:
             attempt.validate_right([app])
             # Drop the application's own revision. Readers then get the repository's latest files.
@@ -398,9 +407,9 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
 
 def _losses(draft: AppDraft, reader: Reader) -> str:
     """Say what makes the removal of an application more than tidying up; "" if nothing does."""
-    has_instances = any(has_service(reader, it) for it in member_services(reader, draft.current))
+    is_running = bool(instances_of_application(reader, draft.current))
     has_secrets = draft.secret_targets or any(each.secret for each in draft.old.overrides)
-    return " and ".join(["secrets"] * bool(has_secrets) + ["instances"] * has_instances)
+    return " and ".join(["secrets"] * bool(has_secrets) + ["instances"] * is_running)
 
 
 def validate_repository(name: str) -> None:

@@ -248,6 +248,7 @@ class Draft:
             guards={it.app: it.guarded_by for it in apps if it.guarded_by is not None},
             objects=new,
             objects_level=store.level,
+            has_objects_of_level_8=store.level >= 8,
             size_bytes=sum(sizes),
             overruled={each.app: each.edit for each in apps if each.overrules_queue},
             set_aside=tuple(each.app for each in apps if each.sets_aside),

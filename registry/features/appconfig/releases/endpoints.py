@@ -351,7 +351,7 @@ async def _compared(tenant: str, stored: StoredRelease) -> Plan:
 
 
 _SERVICE: Final = Parameter(
-    "service", "Only the applications that have this service's name, or list it in `services`."
+    "service", "Only the applications that this service reports, or that name it."
 )
 
 

@@ -32,8 +32,7 @@ def was_head_for(current: Current, release: Release) -> bool:
     """Whether the application was served this full release directly, without its own revision."""
     if release.repository != current.repository or release.number > current.last_head:
         return False
-    # Only a release of the whole directory has claims.
-    return bool(best_claim(release.claims, current.app))
+    return bool(release.tree and best_claim(release.claims, current.app))
 
 
 def served_releases(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:

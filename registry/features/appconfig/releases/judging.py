@@ -18,6 +18,7 @@ from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
 from registry.features.appconfig.releases import comparing, contained
+from registry.features.appconfig.releases.approvals import locked_out_entries, lockout_text
 from registry.features.appconfig.releases.comparing import Case, Comparison
 from registry.features.appconfig.releases.drafting import Attempt
 from registry.features.appconfig.releases.drafts import AppDraft, drift
@@ -165,12 +166,17 @@ class Judge:
             case = replace(await attempt.read(self._case, draft, new), old=new)
             draft.new = new = await in_sandbox(attempt.tenant, contained.without_contained, case)
         if has_files and attempt.has_level_7 and new.content != draft.old.content:
-            draft.new = new = replace(new, is_strict=True)
+            # Queued files keep the rule under which they were stored.
+            needs_listing = new.needs_listing if attempt.dequeued else attempt.has_level_8
+            draft.new = new = replace(new, is_strict=True, needs_listing=needs_listing)
         if typo := await attempt.read(_refused_instance, draft, new):
             if not proposal.rollback:
                 self._stop(draft, "invalid", [f"a running instance would be refused: {typo}"])
                 return
             draft.new = new = replace(new, is_strict=False)  # nothing may stop a rollback
+        if entries := await attempt.read(locked_out_entries, draft, new):
+            self._stop(draft, "invalid", [lockout_text(new, entries)])
+            return
         case = await attempt.read(self._case, draft, new)
         is_shown = await attempt.read(attempt.may_show, draft)
         room_bytes = self.room_bytes if is_shown else 0
@@ -383,7 +389,12 @@ def _refused_instance(draft: AppDraft, new: Revision, reader: Reader) -> str:
 
 
 def _guarded_sets(case: Case, reader: Reader) -> list[Profiles]:
-    """Return the sets of profiles that instances report, and that include an approved set."""
+    """Return the sets of profiles that instances report, and that include an approved set.
+
+    They count only for a revision that serves such a set without listing it.
+    """
+    if case.old.needs_listing and case.new.needs_listing:
+        return []
     contents = case.old.content, case.new.content
     reported = reported_profiles(reader, case.app)
     return [each for each in reported if any(is_guarded(it, each) for it in contents)]

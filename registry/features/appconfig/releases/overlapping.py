@@ -132,7 +132,8 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
     assert pending is not None
     assert draft.new is not None
     rollout = replace(rollout, edits=(*draft.carried_edits, draft.edit))
-    if rollout.state is State.RUNNING and rollout.terms.services == pending.terms.services:
+    old, new = ((each.terms.services, each.terms.exclude) for each in (pending, rollout))
+    if rollout.state is State.RUNNING and old == new:
         found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
         if set(found.unchanged).issuperset(await attempt.read(_profiles_on_trial, draft.app)):
             rollout = replace(rollout, keeps_step=True)

@@ -136,6 +136,9 @@ class Plan(msgspec.Struct, kw_only=True):
     undoes: Annotated[int, Since(7)] = 0
     also_ends: Annotated[list[int], Since(7)] = []
     choices: Annotated[list[RollbackChoiceObject], Since(7)] = []
+    restart_count: Annotated[int, Since(8)] = 0
+    restarts: Annotated[list[str], Since(8)] = []
+    changed_profiles: Annotated[list[str], Since(8)] = []
 
     def warn(self, app: str, *texts: str) -> None:
         """Add warnings about the change of one application."""

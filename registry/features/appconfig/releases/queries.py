@@ -17,6 +17,7 @@ from registry.features.appconfig.releases.history import revision_as_of, was_hea
 from registry.features.appconfig.releases.retention import rollouts_in
 from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.fleet import reported_profiles
+from registry.features.appconfig.rollouts.queries import shown_reason
 from registry.features.appconfig.rollouts.records import Rollout
 from registry.features.appconfig.rollouts.storage import carrier_of, get_rollout
 from registry.features.appconfig.store.ambiguity import may_read_revisions, validate_other_names
@@ -68,8 +69,14 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def summary_of(
-    permissions: Permissions, reader: Reader, release: Release, only: str = ""
+    permissions: Permissions,
+    reader: Reader,
+    release: Release,
+    only: str = "",
+    *,
+    names_services: bool = False,
 ) -> Summary:
+    """Lists name no services, because a plugin reads them with more than its own permissions."""
     apps = tuple(
         it for it in release.applications if only in ("", it) and may_list(permissions, it)
     )
@@ -78,10 +85,11 @@ def summary_of(
     def standing(own: Rollout) -> ReleaseStandingObject:
         it = carrier_of(reader, own)
         remark = "" if it is own else f" (as part of release {it.number})"
+        reason = shown_reason(permissions, reader, it) if names_services else it.why.text(it.app)
         return ReleaseStandingObject(
             application=it.app,
             state=it.why.shown_state(it.state),
-            reason=(it.why.text(it.app) + remark).strip(),
+            reason=(reason + remark).strip(),
             time=shown_time(it.state_ms),
             paused=it.is_paused and it.state is State.RUNNING,
             withdrawn=it.is_withdrawn,
@@ -155,7 +163,7 @@ class GetSummary(Query[Summary | Refused], tag="config-release-state", frozen=Tr
         release = get_release(reader, self.number)
         if release is None or not may_see(permissions, release):
             return 0, unknown_release(self.number)
-        return 0, summary_of(permissions, reader, release)
+        return 0, summary_of(permissions, reader, release, names_services=True)
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -228,7 +236,7 @@ class GetRelease(
             head = self._earlier_head(reader, release) if content.tree.files else None
             earlier = self._side(permissions, reader, old, head)
         parts = sorted(content.parts | earlier.parts)
-        lacks_tree = bool(release.tree) and not (self.app or content.tree.files)
+        lacks_tree = bool(release.tree or release.claims) and not (self.app or content.tree.files)
         return 0, StoredRelease(
             summary=summary_of(permissions, reader, release, self.app),
             content=content,

@@ -1,6 +1,9 @@
 """Drafts a rollback: decides which release it undoes, and lists what else ends with that."""
 
 import hashlib
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -8,11 +11,16 @@ from registry.api_objects.reasons import choices_text
 from registry.api_objects.release_plans import RollbackChoiceObject
 from registry.api_objects.rollouts import State
 from registry.errors import NotFound
+from registry.features.appconfig.releases.approvals import locked_out_entries
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.drafting import Attempt, Conflict
 from registry.features.appconfig.releases.drafts import AppDraft
 from registry.features.appconfig.releases.history import rollback_target, served_before
 from registry.features.appconfig.releases.overlapping import overruled
+from registry.features.appconfig.rollouts.excuses import Excuses
+from registry.features.appconfig.rollouts.fleet import read_fleet, reported_profiles
+from registry.features.appconfig.rollouts.queries import may_read_instance
+from registry.features.appconfig.rollouts.records import Instance, Rollout
 from registry.features.appconfig.rollouts.storage import rollouts_of
 from registry.features.appconfig.store.current import (
     Current,
@@ -21,10 +29,16 @@ from registry.features.appconfig.store.edits import Edit, surviving
 from registry.features.appconfig.store.objects import (
     get_tree,
 )
+from registry.features.appconfig.store.profiles import is_unlisted
 from registry.features.appconfig.store.releases import get_release
+from registry.features.appconfig.store.reports import REPORTS
 from registry.features.appconfig.store.repositories import head_of
-from registry.features.appconfig.store.revisions import Revision
+from registry.features.appconfig.store.revisions import Revision, label_of
+from registry.features.appconfig.store.rights import may_read, prefix_of, would_read_profile
 from registry.storage.store import Reader
+
+#: The most instances that a plan names as needing a restart.
+_RESTARTS_MAX: Final = 20
 
 
 async def draft_rollback(attempt: Attempt) -> None:
@@ -118,6 +132,11 @@ async def _draft_return(attempt: Attempt, draft: AppDraft) -> Revision:
         target.revision, content=content, overrides=tuple((plain | secrets).values())
     )
     draft.needs_approval = before is None or before.number != target.number
+    # The earlier files may give a running instance a combination that the policy does not list.
+    if entries := await attempt.read(locked_out_entries, draft, draft.new):
+        approval = tuple(sorted({*content.approval, *entries.values()}))
+        draft.new = replace(draft.new, content=replace(content, approval=approval))
+        draft.needs_approval |= any(is_unlisted(target.revision, names) for names in entries)
     draft.rollback_of = target.rollback_of or target.number
     draft.files_number = target.files_number
     return draft.new
@@ -159,6 +178,41 @@ def describe_rollback(attempt: Attempt, reader: Reader) -> None:
     plan.also_ends = sorted(ended - {plan.undoes})
     shown = draft.app, plan.undoes, plan.also_ends, draft.rollback_of
     plan.base = hashlib.sha256(repr(shown).encode()).hexdigest()[:16]
+    if draft.rollout and draft.rollout.state is State.WAITING:
+        return
+    stale = list(_stale_instances(reader, draft, ended | {plan.undoes}))
+    names = (f"{it.id} ({it.node})" for it in stale if may_read_instance(attempt.permissions, it))
+    plan.restart_count, plan.restarts = len(stale), list(islice(names, _RESTARTS_MAX))
+    if draft.rollout and may_read(attempt.permissions, prefix_of(draft.app)):
+        changed = set(reported_profiles(reader, draft.app)).difference(draft.rollout.unchanged)
+        plan.changed_profiles = sorted(
+            label_of(*profiles)
+            for profiles in changed
+            if all(would_read_profile(attempt.permissions, draft.app, name) for name in profiles)
+        )
+
+
+def _stale_instances(reader: Reader, draft: AppDraft, ended: set[int]) -> Iterator[Instance]:
+    """Yield the instances that may run what a rollback undoes, and are not known to reload."""
+    rollouts = {rollout.number: rollout for rollout in rollouts_of(reader, draft.app)}
+    changes: list[tuple[Rollout, set[int], bool]] = []  # with its releases, and if all got them
+    if draft.rollout and (target := draft.rollback_of):
+        later = {
+            number for number, it in rollouts.items() if target not in (number, it.rollback_of)
+        }
+        changes.append((draft.rollout, {it for it in later | ended if it > target}, True))
+    pending = draft.pending
+    if pending and pending.state is State.RUNNING and (draft.ends_pending or draft.remainder):
+        changes.append((pending, ended | {pending.number}, pending.is_open))
+    excuses = Excuses(reader, draft.app, (rollouts[it] for it in ended if it in rollouts))
+    stale = {}
+    for rollout, numbers, is_served_to_all in changes:
+        for instance in (it.instance for it in read_fleet(reader, rollout)):
+            report = REPORTS.get(reader, draft.app, *instance.place)
+            may_have = report.release in numbers if report else is_served_to_all
+            if may_have and not (instance.follows or excuses.of(instance.place)):
+                stale[instance.place] = instance
+    yield from stale.values()
 
 
 def validate_choice(attempt: Attempt) -> None:

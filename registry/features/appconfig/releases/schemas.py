@@ -217,6 +217,7 @@ def plan_object(plan: Plan, throttle: Throttle) -> ReleasePlanObject:
         ],
         more=plan.has_more,
         choices=plan.choices,
+        changed_profiles=plan.changed_profiles,
     )
 
 

@@ -9,6 +9,7 @@
     storage     the rollouts in the state, and which instances are served which release
     lifecycle   how a rollout begins and ends, and how its instances return
     setbacks    the files that went back last, and whether their instances have recovered
+    excuses     the instances for which a rollback does not wait
     evidence    records checks and reports, inside `apply`
     attesting   each agent's task that confirms that checks have run; `confirmations` has its calls
     renewals    the same for leased instances, on the leader

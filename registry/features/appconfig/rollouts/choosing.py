@@ -26,6 +26,7 @@ class Group(NamedTuple):
     present: Sequence[Trial]  # the instances that have got the release and have not left
     departed: Sequence[Trial]  # the instances that have left during this step
     eligible: Sequence[Candidate]  # the instances that may get the release next, best first
+    is_transient: bool = False  # whether its instances may all end, as jobs do; see `groups_of`
 
     @property
     def size(self) -> int:
@@ -74,7 +75,15 @@ def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candida
     """Group a rollout's instances by service and profiles.
 
     `trials` may include instances that still run an earlier, replaced release.
+
+    A service that has joined only by its reports may consist of jobs, or scale to zero. So its
+    departures count only while the release could still take an older instance of that group.
     """
+    named, excluded = rollout.named_services, rollout.excluded_services
+    trials = [trial for trial in trials if trial.instance.group[0] not in excluded]
+    taken = {trial.instance.place for trial in trials if trial.number == rollout.number}
+    serving = (candidate.instance for candidate in fleet if candidate.is_serving)
+    at_risk = {it.group for it in serving if not (it.is_new or it.place in taken)}
     changed = (each for each in trials if each.instance.profiles not in rollout.unchanged)
     by_group = grouped(changed, lambda each: each.instance.group)
     eligible = grouped(_eligible(rollout, trials, fleet), lambda each: each.instance.group)
@@ -83,7 +92,10 @@ def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candida
         own = [each for each in by_group.get(key, ()) if each.number == rollout.number]
         present = [each for each in own if not each.has_left]
         departed = [each for each in own if each.has_left and each.has_served]
-        groups.append(Group(key[0], present, departed, eligible.get(key, ())))
+        candidates = eligible.get(key, [])
+        if is_transient := key[0] not in named and key not in at_risk:
+            departed = [trial for trial in departed if trial.error]
+        groups.append(Group(key[0], present, departed, candidates, is_transient))
     return groups
 
 

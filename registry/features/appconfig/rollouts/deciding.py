@@ -4,13 +4,14 @@ The rules are those of "Rollouts" in `registry/docs/config-reference.md`.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from registry.api_objects.reasons import NEXT_START, Reason
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.choosing import Group, grouped, groups_of, paced
+from registry.features.appconfig.rollouts.excuses import Excuse
 from registry.features.appconfig.rollouts.fleet import Candidate, count_departures
 from registry.features.appconfig.rollouts.records import (
     BAKING,
@@ -31,6 +32,9 @@ TOLERANCE: Final = 10
 #: How long a restart may take to show in the checks. During this time a passing check may still
 #: come from the old process, if the instance has only fetched the release or has no agent.
 STABLE_MS: Final = 10_000
+#: How long a rollback waits for an instance that is down to show that its program still reads.
+SILENCE_MS: Final = 5000
+
 #: The most instances that one `AdvanceRollout` command changes.
 TAKEN_MAX: Final = 200
 
@@ -90,15 +94,16 @@ def decide(
     judgement: Judgement,
     watch: Stopwatch,
     now_ms: int,
+    excuses: Mapping[Place, Excuse | None] | None = None,
 ) -> Advance | Verdict | None:
     """Return a rollout's next action or its final verdict. `now_ms` is a monotonic time.
 
-    If it returns None, `watch.due_ms` says when to decide again.
+    If it returns None, `watch.due_ms` says when to decide again. `excuses` are for a rollback.
     """
     marks = [index for each in trials for index in (each.changed_index, each.taken_index)]
     watch.begin(now_ms, [rollout.phase_index, *marks])
     if rollout.phase == RETURNING:
-        return _return_more(rollout, trials, fleet, watch)
+        return _return_more(rollout, trials, fleet, watch, excuses or {})
     groups = groups_of(rollout, trials, fleet)
     objection = judgement.reason if judgement.verdict == "fail" else ""
     if harm := _harm_in(groups, rollout.terms, watch) or objection:
@@ -274,7 +279,7 @@ def _start(rollout: Rollout, groups: Sequence[Group], watch: Stopwatch) -> Advan
             return None
         return _unconfirmed(rollout, _delay(groups))
     if not trials:
-        return Verdict(State.UNTRIED, Reason("no-follower").text(rollout.app))
+        return _untried(rollout)
     is_empty = not rollout.is_last_step and all(each.step < rollout.step for each in trials)
     return Advance(rollout.step + 1, STARTING) if is_empty else Advance(rollout.step, BAKING)
 
@@ -302,6 +307,8 @@ def _confirm(
     has_more = _unwatched(rollout, trials, fleet) or any(each.eligible for each in groups)
     if has_more and not rollout.is_last_step:
         return Advance(rollout.step + 1, STARTING)
+    if not trials:
+        return _untried(rollout)
     departures = _left_text(left) if left else ""
     reasons = filter(None, (_observations(trials, fleet, terms), departures, judgement.reason))
     return Verdict(State.PROMOTED, "; ".join(reasons))
@@ -318,7 +325,8 @@ def _is_confirmed(rollout: Rollout, group: Group) -> bool:
         return is_baked and trial.is_ready and not trial.has_new_warning
 
     due = [each for each in group.present if each.taken_index < rollout.phase_index]
-    if not (due or group.departed or (group.present and not rollout.is_open)):
+    needs_proof = group.departed or (group.present and not rollout.is_open)
+    if not due and (group.is_transient or not needs_proof):
         return True
     missing = sum(not is_proven(each) for each in due)
     has_proof = any(map(is_proven, group.present))
@@ -372,7 +380,11 @@ def _watch_untried(
 
 
 def _return_more(
-    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate], watch: Stopwatch
+    rollout: Rollout,
+    trials: Sequence[Trial],
+    fleet: Sequence[Candidate],
+    watch: Stopwatch,
+    excuses: Mapping[Place, Excuse | None],
 ) -> Advance | None:
     """Choose the next instances that return to the current release.
 
@@ -381,6 +393,15 @@ def _return_more(
     grace period. If the rollback has left a secret in its rollout, that rollout goes on afterwards.
     """
     terms = rollout.terms
+
+    def is_awaited(trial: Trial) -> bool:
+        excuse = excuses.get(trial.instance.place)
+        has_ended = trial.has_left and not trial.has_served  # it has left in an earlier step
+        if excuse is Excuse.CERTAIN or has_ended or _is_stable(trial, terms, watch):
+            return False
+        limit_ms = min(SILENCE_MS, terms.grace_ms) if excuse else terms.grace_ms
+        return not watch.has_passed(limit_ms, trial.taken_index)
+
     known = {each.instance.place: each.instance for each in fleet}
     sizes = Counter(each.instance.group for each in fleet if each.is_serving)
     staying = [each for each in trials if each.number != rollout.target_of(each)]
@@ -388,10 +409,7 @@ def _return_more(
     restarting = {
         each.instance.group[0]
         for each in trials
-        if each.number == rollout.target_of(each)
-        and not (
-            _is_stable(each, terms, watch) or watch.has_passed(terms.grace_ms, each.taken_index)
-        )
+        if each.number == rollout.target_of(each) and is_awaited(each)
     }
     taken = [each.instance for each in staying if not each.runs_release]
     restarting.update(each.group[0] for each in taken)
@@ -408,6 +426,10 @@ def _return_more(
 
 
 # The texts of reasons
+
+
+def _untried(rollout: Rollout) -> Verdict:
+    return Verdict(State.UNTRIED, Reason("no-follower").text(rollout.app))
 
 
 def _unconfirmed(rollout: Rollout, reason: str) -> Verdict:

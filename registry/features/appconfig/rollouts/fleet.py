@@ -13,7 +13,8 @@ from registry.features.appconfig.rollouts.records import (
     Rollout,
     Trial,
 )
-from registry.features.appconfig.store.reports import REPORTS, Report
+from registry.features.appconfig.store.current import Current, member_services, named_services
+from registry.features.appconfig.store.reports import REPORTS, Report, reporting_services
 from registry.features.appconfig.store.revisions import Profiles
 from registry.membership.agent_tags import is_consul
 from registry.state.catalog.health import ServiceHealth
@@ -73,18 +74,6 @@ def own_health(checks: Sequence[Check]) -> str:
     return health_of(each for each in checks if each.service_id or is_maintenance_id(each.check_id))
 
 
-def health_by_place(
-    reader: Reader, service: str, permissions: Permissions = ALL_PERMISSIONS
-) -> dict[Place, str]:
-    """The health of each instance of a service that the token may read."""
-    _, found = ServiceHealth(name=service).run_as(permissions, reader)
-    return {_place(each): health_of(each.checks) for each in found}
-
-
-def _instances(reader: Reader, service: str) -> Sequence[InstanceHealth]:
-    return ServiceHealth(name=service).run(reader)[1]
-
-
 def _place(found: InstanceHealth) -> Place:
     return fold(found.service.node), fold(found.service.id)
 
@@ -94,23 +83,52 @@ def attesting_nodes(members: Iterable[Member]) -> set[str]:
     return {fold(each.name) for each in members if not is_consul(each.tags)}
 
 
-def services_of(rollout: Rollout) -> list[str]:
-    """Return the service with the application's name, and the services in `terms.services`."""
-    return sorted(set(map(fold, (rollout.app, *rollout.terms.services))))
+def services_of(reader: Reader, rollout: Rollout) -> list[str]:
+    """Return the services that have, or may get, instances that take part in a rollout."""
+    members = rollout.named_services | reporting_services(reader, rollout.app)
+    return sorted(members - rollout.excluded_services)
+
+
+def _members(
+    reader: Reader,
+    app: str,
+    services: Iterable[str],
+    named: Collection[str],
+    permissions: Permissions = ALL_PERMISSIONS,
+) -> Iterator[tuple[InstanceHealth, Report | None]]:
+    """Yield all instances of the `named` services, and those of the others that report `app`."""
+    for service in services:
+        for instance in ServiceHealth(name=service).run_as(permissions, reader)[1]:
+            report = REPORTS.get(reader, app, *_place(instance))
+            if report or service in named:
+                yield instance, report
+
+
+def instances_of_application(
+    reader: Reader, current: Current, permissions: Permissions = ALL_PERMISSIONS
+) -> dict[Place, InstanceHealth]:
+    """Return the instances that the token may read, also those that rollouts exclude."""
+    services = sorted(member_services(reader, current))
+    members = _members(reader, current.app, services, named_services(reader, current), permissions)
+    return {_place(instance): instance for instance, _ in members}
+
+
+def has_members(reader: Reader, rollout: Rollout) -> bool:
+    """Whether any instance would take part in the rollout if its configuration changed."""
+    return any(_members(reader, rollout.app, services_of(reader, rollout), rollout.named_services))
 
 
 def read_fleet(
     reader: Reader, rollout: Rollout, attesting: Collection[str] = ()
 ) -> list[Candidate]:
     """Return an application's instances, except those whose configuration does not change."""
-    fleet = []
     unchanged = set(rollout.unchanged)
-    for service in services_of(rollout):
-        for each in _instances(reader, service):
-            report = REPORTS.get(reader, rollout.app, *_place(each))
-            if report is None or report.profiles not in unchanged:
-                fleet.append(_candidate(rollout, each, report, _place(each)[0] in attesting))
-    return fleet
+    members = _members(reader, rollout.app, services_of(reader, rollout), rollout.named_services)
+    return [
+        _candidate(rollout, instance, report, _place(instance)[0] in attesting)
+        for instance, report in members
+        if report is None or report.profiles not in unchanged
+    ]
 
 
 def count_departures(rollout: Rollout, trials: Iterable[Trial], fleet: Iterable[Candidate]) -> int:
@@ -125,10 +143,10 @@ def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
     return sorted({each.profiles for each in REPORTS.scan(reader, app)})
 
 
-def profiles_in_use(app: str, services: Iterable[str], reader: Reader) -> list[Profiles]:
-    """The sets of profiles of these services' instances; empty if any instance has not reported."""
-    instances = (each for service in services for each in _instances(reader, service))
-    reports = [REPORTS.get(reader, app, *_place(each)) for each in instances]
+def profiles_in_use(current: Current, reader: Reader) -> list[Profiles]:
+    """The sets of profiles of an application's instances; empty if any has not reported."""
+    places = instances_of_application(reader, current)
+    reports = [REPORTS.get(reader, current.app, *place) for place in places]
     return sorted({each.profiles for each in reports if each}) if all(reports) else []
 
 

@@ -23,6 +23,7 @@ from registry.features.appconfig.rollouts.commands import (
 )
 from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
 from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch, Verdict, decide
+from registry.features.appconfig.rollouts.excuses import Excuse, Excuses, undone_rollouts
 from registry.features.appconfig.rollouts.fleet import (
     Candidate,
     attesting_nodes,
@@ -31,7 +32,7 @@ from registry.features.appconfig.rollouts.fleet import (
 )
 from registry.features.appconfig.rollouts.judging import Answers, Judges, Question
 from registry.features.appconfig.rollouts.planning import forecast, gaps_of
-from registry.features.appconfig.rollouts.records import Rollout, Trial
+from registry.features.appconfig.rollouts.records import RETURNING, Place, Rollout, Trial
 from registry.features.appconfig.rollouts.renewals import Renewals, lease_confirmations
 from registry.features.appconfig.rollouts.storage import (
     ACTIVITIES,
@@ -174,7 +175,7 @@ class _Attendant:
         judgement = answers.judgement(rollout)
         attesting = attesting_nodes(members)
         command = next_command(reader, rollout, attesting, judgement, self._watch, at_ms)
-        topics = (*map(service_topic, services_of(rollout)), reports_topic(self._app))
+        topics = (*map(service_topic, services_of(reader, rollout)), reports_topic(self._app))
         if isinstance(command, AbandonRollout):
             return _Look(command, topics)
         confirmations = lease_confirmations(trials_of(reader, self._app))
@@ -201,7 +202,8 @@ def next_command(
         return AbandonRollout(app=app, number=number, reason=_RESTORED)
     trials = trials_of(reader, app)
     fleet = read_fleet(reader, rollout, attesting)
-    if (due := decide(rollout, trials, fleet, judgement, watch, at_ms)) is None:
+    excuses = _excuses(reader, rollout, trials) if rollout.phase == RETURNING else None
+    if (due := decide(rollout, trials, fleet, judgement, watch, at_ms, excuses)) is None:
         return None
     if isinstance(due, Verdict):
         index = index if due.state.is_published else 0
@@ -224,6 +226,12 @@ def next_command(
         if rollout.state is State.RUNNING
         else command
     )
+
+
+def _excuses(reader: Reader, rollout: Rollout, trials: list[Trial]) -> dict[Place, Excuse | None]:
+    excuses = Excuses(reader, rollout.app, undone_rollouts(reader, rollout.app))
+    places = (trial.instance.place for trial in trials if not trial.runs_release)
+    return {place: excuses.of(place, rollout.phase_ms) for place in places}
 
 
 def _with_forecast(

@@ -11,12 +11,12 @@ from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollouts.choosing import groups_of
 from registry.features.appconfig.rollouts.fleet import (
     Candidate,
-    health_by_place,
+    has_members,
     read_fleet,
-    services_of,
 )
 from registry.features.appconfig.rollouts.records import Gap, Instance, Rollout, Step, Trial
 from registry.features.appconfig.rollouts.storage import trials_of
+from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 
 #: Why an instance cannot fully test a release, in the order in which they are shown.
@@ -59,8 +59,7 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
         return rollout.in_state(State.RUNNING, Reason())
     if fleet:
         return rollout.in_state(State.UNTRIED, Reason("no-follower"))
-    has_instances = any(health_by_place(reader, each) for each in services_of(rollout))
-    cause: Cause = "unused-profiles" if has_instances else "no-instance"
+    cause: Cause = "unused-profiles" if has_members(reader, rollout) else "no-instance"
     return rollout.in_state(State.APPLIED, Reason(cause))
 
 
@@ -110,7 +109,7 @@ def _weakness(candidate: Candidate) -> str:
 def _unmatched(reader: Reader, rollout: Rollout, fleet: list[Candidate]) -> Iterator[Gap]:
     """Find the services and steps that match no instance, and so may be mistyped."""
     for service in rollout.terms.services:
-        if not health_by_place(reader, service):
+        if next(instances_of(reader, service), None) is None:
             yield Gap(0, f"the service {service} has no instance")
     if not fleet:
         return

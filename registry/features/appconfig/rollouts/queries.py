@@ -1,6 +1,6 @@
 """The query that returns a rollout, limited to what a token may see."""
 
-from typing import Annotated, Literal, override
+from typing import Annotated, Final, Literal, override
 
 from msgspec.structs import replace
 
@@ -10,6 +10,7 @@ from registry.features.appconfig.rollouts.commands import is_second_person
 from registry.features.appconfig.rollouts.queueing import queued_rollouts, rollout_on_trial
 from registry.features.appconfig.rollouts.records import BAKING, RETURNING, Instance, Rollout, Trial
 from registry.features.appconfig.rollouts.schemas import gap_objects, instance_object, terms_object
+from registry.features.appconfig.rollouts.setbacks import FAILURES, trials_in
 from registry.features.appconfig.rollouts.storage import (
     RESULTS,
     Evidence,
@@ -40,8 +41,13 @@ from registry.state.base import Query, Refused
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
+from registry.values.catalog import fold
 from registry.values.fields.levels import Since
+from registry.values.text.quote import first_few
 from registry.values.text.times import time_text
+
+#: The most services that the reason of a failure names.
+_SERVICES_MAX: Final = 5
 
 
 def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> RolloutObject:
@@ -62,7 +68,7 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         application=app,
         release=rollout.number,
         state=rollout.why.shown_state(rollout.state),
-        reason=rollout.why.text(app) if is_listed else "",
+        reason=shown_reason(permissions, reader, rollout) if is_listed else "",
         time=time_text(rollout.state_ms, digits_min=3),
         message=release.message if is_listed else "",
         steps=_steps(rollout) if is_listed else [],
@@ -82,6 +88,25 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         approved_by=rollout.approved_by if is_listed else "",
         rejected_by=rollout.rejected_by if is_listed else "",
     )
+
+
+def shown_reason(permissions: Permissions, reader: Reader, rollout: Rollout) -> str:
+    """Say why a rollout has its state. Name the failed services that the token may read.
+
+    Nothing is added if only the service with the application's name has taken part.
+    """
+    reason = rollout.why.text(rollout.app)
+    trials = trials_in(rollout, reader) if rollout.state in FAILURES else ()
+    if all(trial.instance.group[0] == fold(rollout.app) for trial in trials):
+        return reason
+    failed = [trial for trial in trials if trial.error or trial.is_critical]
+    if rollout.state is State.UNCONFIRMED or not failed:
+        failed = [it for it in trials if not it.is_ready or it.has_new_warning or it.failures > 1]
+    services = {trial.instance.service for trial in failed}
+    names = sorted(name for name in services if permissions.would_allow("service", name, "read"))
+    if not names:
+        return reason
+    return f"{reason}, in the service{'s' * (len(names) > 1)} {first_few(names, _SERVICES_MAX)}"
 
 
 def _wait_reason(reader: Reader, rollout: Rollout) -> str:

@@ -244,6 +244,15 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.state is State.RUNNING and self.why.holds_files(self.state)
 
     @property
+    def named_services(self) -> set[str]:
+        """The services whose instances take part even without a report, in lower case."""
+        return set(map(fold, (self.app, *self.terms.services)))
+
+    @property
+    def excluded_services(self) -> set[str]:
+        return set(map(fold, self.terms.exclude))
+
+    @property
     def steps(self) -> int:
         return len(self.terms.steps)
 

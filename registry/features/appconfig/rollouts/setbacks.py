@@ -51,4 +51,7 @@ def is_harm_lasting(setback: Rollout | None, reader: Reader) -> bool:
     recovered = {harmed[it.place].group for it in serving if it.place in harmed and not it.is_new}
     # Until a new instance has reported, the files could reach it only untried.
     recovered.update(each.group for each in serving if each.is_new and each.follows)
-    return any(each.follows and each.group not in recovered for each in harmed.values())
+    # A service that has joined by its reports may have ended, and then has nothing left to lose.
+    named, running = setback.named_services, {instance.group for instance in serving}
+    lost = {instance.group for instance in harmed.values() if instance.follows} - recovered
+    return any(group[0] in named or group in running for group in lost)

@@ -275,9 +275,11 @@ def note_state(tx: Transaction, rollout: Rollout) -> None:
     note_rollout(tx, rollout, cast("EventAction", f"{rollout.state}:{why.cause}"), why.detail)
 
 
-def forget_rollout(tx: Transaction, rollout: Rollout) -> None:
-    """Remove a finished rollout, whose release is no longer stored."""
-    discard(tx, rollout.revision)
+def forget_rollout(tx: Transaction, rollout: Rollout) -> int:
+    """Remove a finished rollout, whose release is no longer stored. Return the bytes freed."""
+    freed_bytes = discard(tx, rollout.revision)
+    freed_bytes += len(tx.get(RESULTS.key(rollout.app, part_of(rollout.number))) or b"")
     ROLLOUTS.delete(tx, rollout.app, part_of(rollout.number))
     RESULTS.delete(tx, rollout.app, part_of(rollout.number))
     tx.touch(rollout_topic(rollout.app))
+    return freed_bytes

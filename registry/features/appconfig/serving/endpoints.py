@@ -344,8 +344,9 @@ class RunningBody(ApiObject, frozen=True):
     name of a class such as ValueError. Any other text is stored as "other". `Setting` names the
     faulty setting, and is cut to the part that exists in the configuration.
 
-    `Follows` is false for a program that reads only at its start. `Node` is needed if several nodes
-    have the id, and the agent does not hold the instance.
+    `Follows` is false for a program that reads only at its start and, without a `Release`, for one
+    that has stopped. `Node` is needed if several nodes have the id, and the agent does not hold the
+    instance.
 
     `Applied` is false if the release was not seen to take effect. Its state is then "fetched".
 
@@ -378,7 +379,7 @@ async def running(request: ApiRequest) -> ApiResponse:
     """Report that a service instance has applied a configuration, or has rejected one.
 
     It needs write on the instance's service, and read on `config/APP/default/`. The report stays
-    until the next one, or until the instance is deregistered. If the application has no such
+    until the next one, or until the instance is deregistered. If there is no such
     instance, the agent only keeps the report for 15 minutes.
     """
     try:
@@ -428,7 +429,9 @@ async def status(request: ApiRequest) -> ReadResponse[ReleaseStatusObject]:
 
 
 def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
-    def show(report: Report, health: str, served: int, warning: str) -> ReleaseReportObject:
+    def show(
+        report: Report, health: str, served: int, warning: str, is_excused: bool
+    ) -> ReleaseReportObject:
         is_canary = served != status.release
         time = time_text(report.since_ms, digits_min=3) if report.state else ""
         return ReleaseReportObject.of(
@@ -438,9 +441,11 @@ def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
             health=health,
             canary=is_canary,
             warning=warning,
+            excused=is_excused,
         )
 
     warnings = (status.warnings.get(at, "") for at in range(len(status.reports)))
+    excused = set(status.excused)
     rows = list(
         map(
             show,
@@ -448,6 +453,7 @@ def _status_object(status: Status, throttle: Throttle) -> ReleaseStatusObject:
             status.health,
             status.served,
             warnings,
+            (at in excused for at in range(len(status.reports))),
             strict=False,
         )
     )

@@ -6,13 +6,14 @@ from functools import partial
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
 from registry.characters import is_printable
 from registry.enums import Resource
-from registry.errors import InvalidInput, NotFound, PermissionDenied
+from registry.errors import InvalidInput, NotFound, PermissionDenied, ServerTooOld
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX, Selection
 from registry.features.appconfig.serving.reading import (
@@ -34,8 +35,12 @@ from registry.features.appconfig.serving.rendering import (
     as_document,
 )
 from registry.features.appconfig.serving.reporting import Outbox, known_node
-from registry.features.appconfig.serving.status import ReleaseStatus, Status
-from registry.features.appconfig.store.rights import folder_of
+from registry.features.appconfig.serving.status import (
+    ListReportedApplications,
+    ReleaseStatus,
+    Status,
+)
+from registry.features.appconfig.store.rights import ROOT, folder_of, may_read_folder
 from registry.http.api import ApiRequest
 from registry.http.requests.query_string import NO_PARAMETERS
 from registry.plugin_api import Configuration, InstanceReport, Read, Result
@@ -112,8 +117,20 @@ class AgentConfigurations(msgspec.Struct, frozen=True):
         query = CheckReports(
             app=app, node=actor.agent.node_name, notices=(Notice(instance, node=node),)
         )
-        ((outcome, _),) = (await actor.fetch(query)).value
+        try:
+            ((outcome, _),) = (await actor.fetch(replace(query, only_named=True))).value
+        except ServerTooOld:  # such a server looks only into the named services
+            ((outcome, _),) = (await actor.fetch(query)).value
         return outcome not in (Outcome.WAITING, Outcome.DENIED)
+
+    def reported_applications(self) -> Read[Sequence[str]]:
+        actor = self._actor
+
+        def declared(apps: list[str]) -> Sequence[str]:
+            return [app for app in apps if may_read_folder(actor.declared(), app)]
+
+        validate = partial(actor.require_some, "key", ROOT.decode())
+        return actor.read(ListReportedApplications(), validate, declared)
 
     def reports(self, app: str) -> Read[Sequence[InstanceReport]]:
         actor = self._actor

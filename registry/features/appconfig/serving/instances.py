@@ -7,11 +7,12 @@ instances with one small read, and is rarely woken by unrelated instances.
 from collections.abc import Iterable, Iterator
 from typing import Annotated, override
 
-from registry.features.appconfig.store.reports import BUCKETS, bucket_of
+from registry.features.appconfig.store.reports import ANY_SERVICE_LEVEL, BUCKETS, bucket_of
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import CatalogListener, Query, Transaction
 from registry.state.catalog.records import INSTANCES, SERVICES, fold, get_check, get_node
 from registry.state.indexes import last_indexes
+from registry.state.level import LEVEL_TOPIC, reached_index
 from registry.state.subjects import topic_index
 from registry.state.tables import rows_under
 from registry.state.topics import Topic
@@ -28,9 +29,10 @@ def bucket_topic(bucket: int) -> Topic:
 def bucket_indexes(reader: Reader, buckets: Iterable[int]) -> list[int]:
     """Return the index at which an instance last registered or left, for each hash bucket.
 
-    A snapshot restore counts as a change in all buckets.
+    A snapshot restore counts as a change in all buckets. So does the finish of the upgrade after
+    which the servers accept the reports of any service.
     """
-    floor = last_indexes(reader).restore_index
+    floor = max(last_indexes(reader).restore_index, reached_index(reader, ANY_SERVICE_LEVEL))
     return [max(floor, topic_index(reader, bucket_topic(each))) for each in buckets]
 
 
@@ -60,7 +62,7 @@ class WatchInstances(Query[list[int]], tag="config-watch-instances", frozen=True
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return tuple(map(bucket_topic, self.buckets))
+        return (LEVEL_TOPIC, *map(bucket_topic, self.buckets))
 
 
 def is_loopback(address: str) -> bool:
@@ -81,9 +83,10 @@ def is_on_other_host(reader: Reader, service: Service, node: str) -> bool:
     return get_check(reader, service.node, SERF_CHECK_ID) is not None
 
 
-def with_ids(reader: Reader, ids: Iterable[str], service: str) -> Iterator[Service]:
-    """Yield a service's instances that have these ids, without decoding the other rows."""
+def with_ids(reader: Reader, ids: Iterable[str], service: str | None) -> Iterator[Service]:
+    """Yield the instances with these ids, of one service or of all, and decode no other rows."""
     if wanted := {encode_part(fold(each)) for each in ids}:
-        for key, raw in rows_under(reader, INSTANCES.key(fold(service))):
+        table = SERVICES.prefix if service is None else INSTANCES.key(fold(service))
+        for key, raw in rows_under(reader, table):
             if key.partition(SEPARATOR)[2] in wanted:
                 yield SERVICES.decode(raw)

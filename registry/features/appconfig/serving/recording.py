@@ -3,6 +3,7 @@
 import enum
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import chain, islice, repeat
 from typing import Annotated, Final, override
 
@@ -17,8 +18,9 @@ from registry.features.appconfig.serving.instances import (
     with_ids,
 )
 from registry.features.appconfig.serving.query import NAMES_BYTES_MAX
-from registry.features.appconfig.store.current import current_of, member_services
+from registry.features.appconfig.store.current import current_of, named_services
 from registry.features.appconfig.store.reports import (
+    ANY_SERVICE_LEVEL,
     APPLIED,
     FETCHED,
     NONE_MISSED,
@@ -31,11 +33,13 @@ from registry.features.appconfig.store.reports import (
     bucket_of,
     reporter_at,
     reports_topic,
+    touch_applications,
 )
 from registry.features.appconfig.store.rights import prefix_of
 from registry.state.acl.declarations import unfiltered, validate_stored
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog.records import fold, get_service
+from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.catalog import Service
 from registry.values.fields.bounds import Bound, TimeMs, Unsigned
@@ -146,7 +150,8 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
 
     @override
     def apply(self, tx: Transaction) -> Refused | None:
-        members = member_services(tx, current_of(tx, self.app))
+        takes_any = state_level(tx) >= ANY_SERVICE_LEVEL
+        members = None if takes_any else named_services(tx, current_of(tx, self.app))
         for at, (notice, missed) in enumerate(_paired(self.all_notices, self.missed)):
             if refused := self._store(
                 tx, notice, missed, members, is_unapplied=at in self.unapplied
@@ -159,7 +164,7 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
         tx: Transaction,
         notice: Notice,
         missed: MissedVariables,
-        members: set[str],
+        members: set[str] | None,
         *,
         is_unapplied: bool,
     ) -> Refused | None:
@@ -177,6 +182,7 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
             if len(reporter.applications) >= APPLICATIONS_MAX:
                 return Refused(Outcome.FULL.value, "bad-request")
             reporter = replace(reporter, applications=(*reporter.applications, self.app))
+            touch_applications(tx, self.app)
         if not notice.is_fetch:
             by_app = (reporter.missed or {}) | {self.app: missed}
             kept = {app: each for app, each in by_app.items() if each != NONE_MISSED}
@@ -195,9 +201,12 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
         return None
 
 
-def _member_at(reader: Reader, members: set[str], node: str, instance: str) -> Service | None:
+def _member_at(
+    reader: Reader, members: set[str] | None, node: str, instance: str
+) -> Service | None:
+    """Return an instance if it is of one of these services. None stands for all services."""
     service = get_service(reader, node, instance)
-    return service if service and fold(service.name) in members else None
+    return service if service and (members is None or fold(service.name) in members) else None
 
 
 def _paired(
@@ -221,8 +230,9 @@ class CheckReports(
     """Returns for each report whether it needs to be stored, and the node of its instance.
 
     A report without a node refers to the application's instance with that id on the agent's `node`,
-    or else to the only such instance that the token may write. The result's index is comparable
-    with the indexes of `WatchInstances`.
+    or else to the only such instance that the token may write. If the application's named services
+    have no such instance, the same goes for all services. The result's index is comparable with the
+    indexes of `WatchInstances`.
     """
 
     app: _Name
@@ -230,6 +240,7 @@ class CheckReports(
     notices: Annotated[tuple[Notice, ...], Bound(max_length=CHECKED_AT_ONCE)]
     missed: Annotated[tuple[MissedVariables, ...], Bound(max_length=CHECKED_AT_ONCE), Since(4)] = ()
     unapplied: Annotated[tuple[Unsigned, ...], Bound(max_length=CHECKED_AT_ONCE), Since(5)] = ()
+    only_named: Annotated[bool, Since(8)] = False  # look only into the named services
 
     visible = unfiltered
 
@@ -244,37 +255,58 @@ class CheckReports(
         index = max(bucket_indexes(reader, {bucket_of(it.instance) for it in self.notices}) or [0])
         if not _writes_any_service(permissions):
             return index, [(Outcome.DENIED, "")] * len(self.notices)
-        members = member_services(reader, current_of(reader, self.app))
-        near = [
-            (it, missed, _member_at(reader, members, it.node or self.node, it.instance))
-            for it, missed in _paired(self.notices, self.missed)
-        ]
-        lost = {fold(it.instance) for it, _, at in near if not (it.node or _owns(permissions, at))}
-        far = defaultdict[str, list[Service]](list)
-        for name in sorted(members):
-            if permissions.would_allow("service", name, "write"):
-                for each in with_ids(reader, lost, name):
-                    far[fold(each.id)].append(each)
-
-        def is_possible(service: Service) -> bool:
-            return not is_on_other_host(reader, service, self.node)
-
+        named = named_services(reader, current_of(reader, self.app))
+        instances = self._find(permissions, reader, self.notices, named)
+        if state_level(reader) >= ANY_SERVICE_LEVEL and not self.only_named:
+            rest = [notice for notice in self.notices if not instances[notice]]
+            instances |= self._find(permissions, reader, rest, None)
         outcomes = []
         unapplied = set(self.unapplied)
-        for position, (notice, missed, service) in enumerate(near):
-            found = [] if notice.node else far.get(fold(notice.instance), [])
-            if notice.is_loopback:
-                found = list(islice(filter(is_possible, found), 2))
-            if len(found) > 1:
+        for position, (notice, missed) in enumerate(_paired(self.notices, self.missed)):
+            if len(instances[notice]) > 1:
                 outcomes.append((Outcome.AMBIGUOUS, ""))
             else:
-                own = found[0] if found else service
+                own = next(iter(instances[notice]), None)
                 outcomes.append(
                     self._judge(
                         permissions, reader, notice, missed, own, is_unapplied=position in unapplied
                     )
                 )
         return index, outcomes
+
+    def _find(
+        self,
+        permissions: Permissions,
+        reader: Reader,
+        notices: Sequence[Notice],
+        members: set[str] | None,
+    ) -> dict[Notice, list[Service]]:
+        """Return up to two instances of these services that each notice could be about."""
+        near = {
+            it: _member_at(reader, members, it.node or self.node, it.instance) for it in notices
+        }
+        lost = {
+            fold(notice.instance)
+            for notice, service in near.items()
+            if not (notice.node or _owns(permissions, service))
+        }
+        far = defaultdict[str, list[Service]](list)
+        for name in [None] if members is None else sorted(members):
+            if name is None or permissions.would_allow("service", name, "write"):
+                for service in filter(partial(_owns, permissions), with_ids(reader, lost, name)):
+                    far[fold(service.id)].append(service)
+
+        def meant(notice: Notice, service: Service | None) -> list[Service]:
+            others = (
+                other
+                for other in ([] if notice.node else far.get(fold(notice.instance), []))
+                if not (notice.is_loopback and is_on_other_host(reader, other, self.node))
+            )
+            # A token must not learn of another team's instance that merely has the same id.
+            is_own = members is not None or _owns(permissions, service)
+            return list(islice(others, 2)) or ([service] if service and is_own else [])
+
+        return {notice: meant(notice, service) for notice, service in near.items()}
 
     def _judge(
         self,

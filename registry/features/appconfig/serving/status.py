@@ -1,5 +1,6 @@
 """The query for the release of an application, and for what its instances report."""
 
+from collections.abc import Generator
 from functools import cache
 from typing import Annotated, override
 
@@ -9,9 +10,10 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.api_objects.rollouts import RolloutObject
 from registry.features.appconfig.releases.applications import stays_behind
-from registry.features.appconfig.rollouts.fleet import health_by_place
+from registry.features.appconfig.rollouts.excuses import Excuses, undone_rollouts
+from registry.features.appconfig.rollouts.fleet import health_of, instances_of_application
 from registry.features.appconfig.rollouts.queries import progress_of
-from registry.features.appconfig.rollouts.records import GONE, Place
+from registry.features.appconfig.rollouts.records import SERVING, Place
 from registry.features.appconfig.rollouts.storage import (
     activity_of,
     pins_topic,
@@ -22,6 +24,7 @@ from registry.features.appconfig.rollouts.storage import (
 from registry.features.appconfig.serving.missed_variables import missed_warning
 from registry.features.appconfig.serving.query import Choice, choose_release
 from registry.features.appconfig.serving.unused_profiles import UnusedProfiles
+from registry.features.appconfig.store import releases
 from registry.features.appconfig.store.current import (
     Current,
     current_of,
@@ -30,17 +33,24 @@ from registry.features.appconfig.store.current import (
     served_topics,
 )
 from registry.features.appconfig.store.objects import get_revision
-from registry.features.appconfig.store.reports import REPORTS, Report, reports_topic
+from registry.features.appconfig.store.reports import (
+    APPLICATIONS_TOPIC,
+    REPORTS,
+    Report,
+    reported_applications,
+    reports_topic,
+)
 from registry.features.appconfig.store.repositories import head_topic
-from registry.features.appconfig.store.rights import folder_of, prefix_of
-from registry.state.acl.declarations import unfiltered
-from registry.state.base import Query
-from registry.state.catalog.records import fold, instances_of, service_topic
+from registry.features.appconfig.store.rights import folder_of, may_read_folder, prefix_of
+from registry.state.acl.declarations import any_token, unfiltered
+from registry.state.base import Listing, Query
+from registry.state.catalog.records import service_topic
 from registry.state.indexes import last_indexes
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
-from registry.values.fields.levels import Advisory
+from registry.values.catalog import fold
+from registry.values.fields.levels import Advisory, Since
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -53,6 +63,8 @@ class Status(msgspec.Struct, frozen=True):
     is_behind: bool
     #: By position in `reports`: the text that names the instance's unused profiles and variables.
     warnings: Annotated[dict[int, str], Advisory] = {}
+    #: The positions in `reports` of the instances that a rollback skips (`rollouts/excuses.py`).
+    excused: Annotated[tuple[int, ...], Since(8)] = ()
 
 
 class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=True):
@@ -71,25 +83,17 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Status]:
         served = current_of(reader, self.app)
-        services = sorted(member_services(reader, served))
-        found = {
-            (fold(each.node), fold(each.id)): each
-            for name in services
-            for each in instances_of(reader, name)
-            if permissions.allows("service", each.name, "read")
-            and permissions.allows("node", each.node, "read")
-        }
+        found = instances_of_application(reader, served, permissions)
         reports = [
-            REPORTS.get(reader, self.app, *place) or Report(each.node, each.id, each.name)
+            REPORTS.get(reader, self.app, *place)
+            or Report(each.service.node, each.service.id, each.service.name)
             for place, each in sorted(found.items())
         ]
         if permissions.hides_some("key", folder_of(self.app)):
             # Hide errors and digests: an error may name a setting of any profile, and a digest
             # could confirm a guessed value.
             reports = [replace(each, error=each.error and HIDDEN, digest="") for each in reports]
-        by_service = (health_by_place(reader, name, permissions) for name in services)
-        known = {place: health for each in by_service for place, health in each.items()}
-        health = [known.get(place, GONE) for place in sorted(found)]
+        health = [health_of(found[place].checks) for place in sorted(found)]
         rollout = unfinished_rollout(reader, self.app)
         progress = None if rollout is None else progress_of(permissions, reader, rollout)
         choices = _releases_at(reader, served, sorted(found))
@@ -105,6 +109,7 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
             served.repository,
             is_behind,
             warnings,
+            _excused(reader, self.app, reports, health),
         )
 
     @override
@@ -115,6 +120,26 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)
 
 
+class ListReportedApplications(
+    Listing[str], tag="config-reported-applications", frozen=True, kw_only=True
+):
+    """Lists the applications that an instance has reported."""
+
+    level = 8
+    # Until the upgrade is finished, no report touches the first topic.
+    waits_for = (APPLICATIONS_TOPIC, releases.TOPIC)
+    uses_subject_index = True
+    filtered_by = ("key",)
+
+    authorize = any_token
+    visible = unfiltered
+
+    @override
+    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[str, None, int]:
+        yield from (it for it in reported_applications(reader) if may_read_folder(permissions, it))
+        return 0
+
+
 def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[Choice]:
     """Return the release that is served to each of these instances."""
     activity = activity_of(reader, current.app)
@@ -122,6 +147,16 @@ def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[
     trials = trials_of(reader, current.app)
     pins = {each.instance.place: each.number for each in trials if each.instance.follows}
     return [choose_release(current, activity, floor, pins.get(at, 0)) for at in places]
+
+
+def _excused(reader: Reader, app: str, reports: list[Report], health: list[str]) -> tuple[int, ...]:
+    suspects = [at for at, it in enumerate(reports) if health[at] not in SERVING or it.has_stopped]
+    if not (suspects and (undone := list(undone_rollouts(reader, app)))):
+        return ()
+    excuses = Excuses(reader, app, undone)
+    return tuple(
+        at for at in suspects if excuses.of((fold(reports[at].node), fold(reports[at].instance)))
+    )
 
 
 def _warnings(

@@ -7,7 +7,14 @@ from typing import Final
 
 from registry.acl.permissions import Permissions
 from registry.errors import closest_name, did_you_mean
-from registry.features.appconfig.store.profiles import typo_text, typos_in, used_profiles
+from registry.features.appconfig.files.content import MANIFEST
+from registry.features.appconfig.store.profiles import (
+    entry_for,
+    is_unlisted,
+    typo_text,
+    typos_in,
+    used_profiles,
+)
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import would_read_profile
 
@@ -35,10 +42,15 @@ class UnusedProfiles:
 
     def refusal(self, profiles: Sequence[str]) -> str:
         """Return why these profiles are not served, or "". It names no hidden profile."""
-        if not (typo := next(typos_in(self._revision, profiles), None)):
+        for name, meant in typos_in(self._revision, profiles):
+            return typo_text(self._app, name, meant if self._may_see(meant) else "")
+        if not is_unlisted(self._revision, profiles):
             return ""
-        name, meant = typo
-        return typo_text(self._app, name, meant if self._may_see(meant) else "")
+        return (
+            f"{self._app} needs approval for its changes, and serves a combination with a guarded "
+            f'profile only if it is listed: add "{entry_for(self._revision, profiles)}" to '
+            f"`approval` in {MANIFEST}"
+        )
 
     @cached_property
     def _used(self) -> set[str]:

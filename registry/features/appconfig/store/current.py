@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from registry.characters import is_printable
 from registry.features.appconfig.store.objects import discard, get_revision, get_tree
 from registry.features.appconfig.store.releases import touch_release
+from registry.features.appconfig.store.reports import reporting_services
 from registry.features.appconfig.store.repositories import (
     CLAIMS_TOPIC,
     REPOSITORIES,
@@ -99,8 +100,8 @@ def revision_of(reader: Reader, current: Current) -> Revision:
     return EMPTY if content.approval else Revision(content)
 
 
-def member_services(reader: Reader, current: Current) -> set[str]:
-    """The services whose instances belong to an application, in lower case.
+def named_services(reader: Reader, current: Current) -> set[str]:
+    """The services whose instances belong to an application even without a report, in lower case.
 
     These are the service with the application's name, and the services that the manifest lists, in
     the current release or in the rollout.
@@ -108,6 +109,11 @@ def member_services(reader: Reader, current: Current) -> set[str]:
     revisions = revision_of(reader, current), get_revision(reader, current.rollout_revision)
     listed = (name for each in revisions for name in each.content.terms.services)
     return set(map(fold, (current.app, *listed)))
+
+
+def member_services(reader: Reader, current: Current) -> set[str]:
+    """The named services of an application, and those of the instances that report it."""
+    return named_services(reader, current) | reporting_services(reader, current.app)
 
 
 def known_applications(reader: Reader) -> Iterator[Current]:

@@ -121,17 +121,19 @@ def retain(tx: Transaction, object_id: str, new: Mapping[str, Stored]) -> bool:
     return all(retain(tx, part, new) for part in parts_of(tx, object_id))
 
 
-def discard(tx: Transaction, object_id: str) -> None:
-    """Drop one use of an object, and delete the object when no use is left."""
+def discard(tx: Transaction, object_id: str) -> int:
+    """Drop one use of an object, and delete it when no use is left. Return the bytes freed."""
     if (uses := USES.get(tx, object_id)) is None:
-        return
+        return 0
     if uses.count > 1:
         USES.put(tx, Uses(uses.count - 1), object_id)
-        return
+        return 0
+    freed_bytes = len(tx.get(OBJECTS.key(object_id)) or b"")
     for part in parts_of(tx, object_id):
-        discard(tx, part)
+        freed_bytes += discard(tx, part)
     USES.delete(tx, object_id)
     OBJECTS.delete(tx, object_id)
+    return freed_bytes
 
 
 def parts_of(reader: Reader, object_id: str) -> list[str]:

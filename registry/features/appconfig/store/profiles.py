@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 
 from registry.errors import did_you_mean
-from registry.features.appconfig.files.content import DEFAULT, MANIFEST, Content
+from registry.features.appconfig.files.content import DEFAULT, MANIFEST, Content, Layer
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.files.typos import is_profile_typo
 from registry.features.appconfig.store.revisions import Profiles, Revision
@@ -52,8 +52,10 @@ def typo_text(app: str, name: str, meant: str) -> str:
 
 def approved_sets(content: Content) -> list[Profiles]:
     """Return the sets of profiles that are listed under `approval`."""
-    entries = (each.split(",") for each in content.approval if each != EACH_PROFILE)
-    return [tuple(name for name in each if name != DEFAULT) for each in entries]
+    entries = [tuple(each.split(",")) for each in content.approval if each != EACH_PROFILE]
+    sets = [tuple(name for name in entry if name != DEFAULT) for entry in entries]
+    # In Spring's layout, `default` selects files of its own, also beside another profile.
+    return sets + [entry for entry in entries if DEFAULT in entry and len(entry) > 1]
 
 
 def is_guarded(content: Content, profiles: Sequence[str]) -> bool:
@@ -63,12 +65,53 @@ def is_guarded(content: Content, profiles: Sequence[str]) -> bool:
 
 
 def lacks_approval(revision: Revision, profiles: Sequence[str]) -> bool:
-    """Whether these profiles include an approved set, and select more than any approved set."""
+    """Whether these profiles include an approved set, and select more than any approved set.
+
+    This is the rule of revisions without `needs_listing`, which serve them to named instances.
+    """
     content = revision.content
-    if not (revision.is_strict and content.approval and is_guarded(content, profiles)):
+    if revision.needs_listing or not (revision.is_strict and is_guarded(content, profiles)):
         return False
     used = used_profiles(revision) - {DEFAULT}
     own, *listed = (
         [it for it in each if it in used] for each in (profiles, *approved_sets(content))
     )
     return own not in listed and EACH_PROFILE not in content.approval
+
+
+def is_unlisted(revision: Revision, profiles: Sequence[str]) -> bool:
+    """Whether the revision refuses these profiles, because no approval covers what they select.
+
+    They are served if they include no listed set, or select the same as one that they include.
+    """
+    content = revision.content
+    if not (revision.needs_listing and content.approval) or EACH_PROFILE in content.approval:
+        return False
+    active = content.positions(profiles).keys()
+    included = [listed for listed in approved_sets(content) if active >= set(listed or [DEFAULT])]
+    if not included or tuple(profiles) in included:
+        return False
+    selection = _selection(revision, profiles)
+    return all(_selection(revision, listed) != selection for listed in included)
+
+
+def _selection(revision: Revision, profiles: Sequence[str]) -> object:
+    sources = [
+        (source.path, source.digest) if isinstance(source, Layer) else source
+        for source in revision.select(profiles)
+    ]
+    return sources, revision.content.whole_files(profiles)
+
+
+def entry_for(revision: Revision, profiles: Sequence[str]) -> str:
+    """Return the entry of `approval` that covers these profiles, without the unused ones."""
+    content = revision.content
+    listed = {name for names in approved_sets(content) for name in names}
+    counted = used_profiles(revision).union(listed, *dict(content.groups).values())
+    return ",".join(name for name in profiles if name in counted) or DEFAULT
+
+
+def approval_line(entries: Iterable[str]) -> str:
+    """Return the line of a manifest that lists these sets of profiles."""
+    quoted = (entry if entry.isalnum() else f'"{entry}"' for entry in sorted(set(entries)))
+    return f"approval: [{', '.join(quoted)}]"

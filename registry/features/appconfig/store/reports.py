@@ -15,8 +15,9 @@ from registry.api_objects.variables import NAME_CHARACTERS_MAX, NAMES_MAX
 from registry.enums import OpenEnum
 from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import fold
-from registry.state.tables import Table
-from registry.state.topics import Topic
+from registry.state.level import state_level
+from registry.state.tables import Table, rows_under
+from registry.state.topics import Topic, table_topic
 from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Service
@@ -32,6 +33,14 @@ REJECTED: Final = "rejected"
 
 #: The number of hash buckets for instance ids. All servers must agree on it, since `apply` uses it.
 BUCKETS: Final = 1024
+
+
+#: From this feature level, an instance of any service can report an application, and then takes
+#: part in its rollouts.
+ANY_SERVICE_LEVEL: Final = 8
+
+#: Touched when an application gets its first report or loses its last, from that level.
+APPLICATIONS_TOPIC: Final = table_topic("config-reports")
 
 
 def bucket_of(instance: str) -> int:
@@ -55,6 +64,11 @@ class Report(msgspec.Struct, frozen=True, gc=False, array_like=True):
     follows: bool = False  # whether the instance reloads its configuration while it runs
     rejected: int = 0  # the release that `error` is about; 0 if unknown
     since_ms: int = 0  # when the instance got `release`
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the instance has said that it runs no release, and will not load one."""
+        return self.state == APPLIED and not (self.release or self.follows)
 
 
 _Names = Annotated[
@@ -93,6 +107,23 @@ def reports_topic(app: str) -> Topic:
     return ("config-reports", app)
 
 
+def has_reports(reader: Reader, app: str) -> bool:
+    return next(rows_under(reader, REPORTS.key(app), limit=1), None) is not None
+
+
+def touch_applications(tx: Transaction, app: str) -> None:
+    """Call this before a report is added, and after one is deleted."""
+    if state_level(tx) >= ANY_SERVICE_LEVEL and not has_reports(tx, app):
+        tx.touch(APPLICATIONS_TOPIC)
+
+
+def reporting_services(reader: Reader, app: str) -> set[str]:
+    """Return the services, in lower case, of the instances that join an application by a report."""
+    if state_level(reader) < ANY_SERVICE_LEVEL:
+        return set()
+    return {fold(report.service) for report in REPORTS.scan(reader, app)}
+
+
 def reported_applications(reader: Reader) -> Iterator[str]:
     """Yield each application that has reports, reading only one row per application."""
     start = REPORTS.prefix
@@ -114,3 +145,4 @@ def after_command(tx: Transaction) -> None:
                 for app in reporter.applications:
                     REPORTS.delete(tx, app, *key)
                     tx.touch(reports_topic(app))
+                    touch_applications(tx, app)

@@ -42,6 +42,8 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
     #: Whether its files were released from feature level 7 on, so that the refusals of
     #: `profiles.py` apply. In `content`, it would make an unchanged directory differ.
     is_strict: Annotated[bool, Since(7)] = False
+    #: Likewise from level 8 on: a guarded combination of profiles is served only if it is listed.
+    needs_listing: Annotated[bool, Since(8)] = False
 
     @property
     def profiles(self) -> list[str]:

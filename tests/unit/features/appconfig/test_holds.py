@@ -319,13 +319,13 @@ async def fill_with_served_releases(
     return others
 
 
-async def test_a_store_full_of_served_releases_keeps_recent_ones_that_were_not_served(
+async def test_a_store_full_of_served_releases_keeps_the_last_two_directories(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = await fill_with_served_releases(agent, monkeypatch)
     made = [(await apply(agent, files | {WEB: "[" * count}))["Number"] for count in (1, 2, 3)]
     numbers = [each["Number"] for each in await agent.ok("GET release/list")]
-    assert (len(numbers), sorted(numbers)[-3:]) == (13, made)
+    assert (len(numbers), sorted(numbers)[-2:]) == (13, made[1:])
 
 
 async def test_a_store_full_of_served_releases_can_undo_a_recent_one(

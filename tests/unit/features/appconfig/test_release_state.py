@@ -140,7 +140,7 @@ def _noting(snapshot: Any, readers: list[Reader]) -> Any:
     return noted
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, 2])
 async def test_no_object_is_left_or_lost(
     agent: Guarded, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

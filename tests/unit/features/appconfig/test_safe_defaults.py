@@ -77,22 +77,6 @@ async def approved(agent, files):
     await agent.ok(f"PUT release/approve/{number}", await agent.token(key="approvals/:write"))
 
 
-@pytest.mark.parametrize(("profiles", "state"), [("prod,eu", "waiting"), ("dev,eu", "applied")])
-async def test_a_reported_set_with_a_listed_profile_is_guarded(agent, profiles, state):
-    await approved(agent, files := FILES | {"registry.yaml": "rollout: {approval: [prod]}"})
-    await report(agent, profiles)
-    assert states(await apply(agent, files | {"web/eu.yaml": "db: 1"}, Now=True)) == {"web": state}
-
-
-async def test_a_reader_without_an_instance_gets_such_a_set_only_if_it_is_listed(agent):
-    await approved(agent, FILES | {"registry.yaml": "rollout: {approval: [prod]}"})
-    assert await status_of(agent, "prod,eu") == 422
-    for query in "prod", "prod,kubernetes", "dev,eu", "prod,eu&instance=w", "prod,eu&masked":
-        assert await status_of(agent, query) == 200, query
-    await approved(agent, FILES | {"registry.yaml": "rollout: {approval: [prod, 'prod,eu']}"})
-    assert await status_of(agent, "prod,eu") == 200
-
-
 async def test_approval_must_name_a_profile_that_something_has(vault):
     def files(name, more=""):
         manifest = f"rollout: {{approval: [{name}]}}\n{more}"

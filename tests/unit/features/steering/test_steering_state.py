@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from registry.features.appconfig.files.policy import Terms
 from registry.features.appconfig.rollouts.commands import AdvanceRollout
-from registry.features.appconfig.rollouts.fleet import health_by_place
+from registry.features.appconfig.rollouts.fleet import health_of, instances_of_application
 from registry.features.appconfig.rollouts.records import STARTING, Instance
 from registry.features.appconfig.rollouts.storage import TRIALS
+from registry.features.appconfig.store.current import Current
 from registry.features.steering import storage
 from registry.features.steering.state import (
     EndDrain,
@@ -247,7 +248,8 @@ def test_a_drained_instance_is_no_evidence(replica: Replica) -> None:
     assert evidence() == [(False, 0)]
     replica.apply_all([Deregister(node="a1"), instance("a1")])
     assert evidence() == [(False, 0)]
-    assert health_by_place(replica.machine.reader, "web")["a1", "web-a1"] == "maintenance"
+    instances = instances_of_application(replica.machine.reader, Current(app="web"))
+    assert health_of(instances["a1", "web-a1"].checks) == "maintenance"
 
 
 def test_a_snapshot_has_drains_and_their_expiry(replica: Replica) -> None:

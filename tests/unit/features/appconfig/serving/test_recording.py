@@ -54,13 +54,13 @@ def test_one_report_after_another(first: Any, second: Any, expected: object) -> 
 @pytest.mark.parametrize(
     "end", [Deregister(node="n"), Deregister(node="n", service_id="w1"), registration("other")]
 )
-def test_a_report_needs_an_instance_of_the_application_and_ends_with_it(
+def test_a_report_needs_an_instance_and_ends_with_it(
     end: Deregister | Register,
 ) -> None:
     replica = newest_replica()
     assert report(replica).kind == "not-found"
     replica.apply(registration("web"))
-    assert (report(replica), report(replica, "shop").kind) == (None, "not-found")
-    assert len(list(REPORTS.scan(replica.machine.reader))) == 1
+    assert (report(replica), report(replica, "shop")) == (None, None)
+    assert len(list(REPORTS.scan(replica.machine.reader))) == 2
     replica.apply(end)
     assert not [*REPORTS.scan(replica.machine.reader), *REPORTERS.scan(replica.machine.reader)]

@@ -170,24 +170,18 @@ async def test_no_text_of_a_rejection_is_stored(
     assert b"s3cr3t" not in snapshot
 
 
-async def test_another_service_has_no_report_until_the_manifest_lists_it(agent: Guarded) -> None:
+async def test_another_service_reports_only_for_its_own_instances(agent: Guarded) -> None:
     await register(agent, "w1")
     await register(agent, "s1", service="stranger")
     await put(agent, "w1")
     await canary(agent, "w1")
     token = await agent.token(key=":read", service="stranger:write")
-    for node in ("", "far"):
-        assert (await put(agent, "s1", token, Node=node, Error="exited", Rejected=2)).is_success
-    assert (await get(agent, "web?instance=s1", token, etag='"former"')).json() == {"pool": 1}
-    await flush(agent, token)
-    assert await states(agent) == {"far/w1": "applied 1"}
+    assert (
+        await put(agent, "w1", token, Node="far", Error="exited", Rejected=2)
+    ).status_code == 403
+    assert (await put(agent, "s1", token)).is_success
+    assert await states(agent) == {"far/w1": "applied 1", "far/s1": "applied 1"}
     assert (await agent.ok("GET release/rollout/web"))["State"] == "running"
-
-    await release(agent, files(1, "stranger"), Now=True)
-    await get(agent, "web?instance=s1", token, etag='"former"')
-    await shows(agent, {"far/w1": "applied 1", "far/s1": "fetched 3"})
-    await release(agent, files(1), Now=True)
-    assert await states(agent) == {"far/w1": "applied 1"}
 
 
 @pytest.mark.parametrize("confirms", [False, True])
