@@ -9,13 +9,14 @@ from simulation.fleets.programs import (
     FAILS,
     HANGS,
     KINDS,
+    SILENT,
     SYMPTOMS,
     WARNS,
     Habits,
     Poison,
     Program,
 )
-from simulation.fleets.site import BAKE_S, CHECK_S, GRACE_S, Site, Tags
+from simulation.fleets.site import APP, BAKE_S, CHECK_S, GRACE_S, Site, Tags
 from simulation.fleets.week import EVENTS, end_events
 
 SIZE_MAX = 200
@@ -53,7 +54,9 @@ class Fleet:
         start_s = rng.choice((0, 0, 3, GRACE_S - CHECK_S - 2))
         has_agent = rng.random() < 0.9
         look = rng.choice((FAILS, FAILS, WARNS, EXITS, HANGS if has_agent else FAILS))
-        return Habits(rng.choices(KINDS, (8, 6, 4, 1))[0], start_s, look, has_agent)
+        (kind,) = rng.choices(KINDS, (8, 6, 4, 1))
+        service = APP if kind == SILENT else rng.choice((APP, APP, APP, "mailer", "indexer"))
+        return Habits(kind, start_s, look, has_agent, service)
 
     async def start(self) -> None:
         await self.reset()
@@ -77,10 +80,11 @@ class Fleet:
                 return
             await self.site.sleep(CHECK_S)
 
-    def add(self, profile: str, habits: Habits) -> None:
+    def add(self, profile: str, habits: Habits) -> Program:
         flaps = self.rng.random() < _FLAPPING_SHARE and not self._is_ordinary
         self.programs.append(new := Program(self, f"p{len(self.programs)}", profile, habits, flaps))
         self.site.spawn(self.site.attend(new))
+        return new
 
     @property
     def living(self) -> list[Program]:

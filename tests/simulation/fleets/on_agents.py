@@ -55,7 +55,11 @@ class AgentSite(Site):
                 is_registered = reply.status not in (200, 404)
             elif looks != EXITS and not is_registered:
                 await self._put(
-                    agent, "agent/service/register", Name=APP, ID=name, Check={"TTL": "24h"}
+                    agent,
+                    "agent/service/register",
+                    Name=program.habits.service,
+                    ID=name,
+                    Check={"TTL": "24h"},
                 )
                 is_registered = True
                 continue

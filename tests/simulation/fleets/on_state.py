@@ -6,12 +6,15 @@ Agents, elections and the preparation of a release are models, which makes a run
 import asyncio
 import math
 from typing import Any
+from unittest.mock import patch
 
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.files.policy import Terms
+from registry.features.appconfig.releases import retention
 from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
+from registry.features.appconfig.releases.history import served_releases
 from registry.features.appconfig.rollouts import leader, storage
 from registry.features.appconfig.rollouts.commands import LeaderCommand, PromoteRollout
 from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
@@ -36,6 +39,8 @@ from support.invariants import assert_state
 #: After an election, each agent finds the leader within this time.
 _RECONNECT_S = 5
 _MAINTENANCE = "_node_maintenance"
+#: Room for about twenty releases.
+_STORED_BYTES_MAX = 20 * (66 << 10)
 
 
 class StateSite(Site):
@@ -50,6 +55,8 @@ class StateSite(Site):
         self._reported: dict[Program, Answer] = {}
         self._tags: dict[int, Tags] = {}
         self._backup = b""
+        self._current = 0  # the served release, when it was last looked at
+        self._has_neighbours = self._rng.random() < 0.3
         self._is_ordinary = self._rng.random() < 0.5
         size_max = ORDINARY_SIZE_MAX if self._is_ordinary else SIZE_MAX
         self._fleet = Fleet(self, size_max, is_ordinary=self._is_ordinary)
@@ -59,9 +66,11 @@ class StateSite(Site):
         await self._fleet.start()
         fates = ["good"] * (4 if self._is_ordinary else 1)
         fates += ["fatal", self._rng.choice(("hurried", "withdrawn"))]
-        for fate in self._rng.sample(fates, len(fates)):
-            await self._fleet.release(fate)
-            assert_state(self._machine.reader)
+        with patch.object(retention, "STORED_BYTES_MAX", _STORED_BYTES_MAX):
+            for fate in self._rng.sample(fates, len(fates)):
+                self._release_neighbours()
+                await self._fleet.release(fate)
+                assert_state(self._machine.reader)
         self.scheduler.has_ended = True
 
     def _write[T](self, command: Command[T]) -> T | Refused:
@@ -73,9 +82,31 @@ class StateSite(Site):
         return result
 
     def _announce(self) -> None:
+        self._verify_previous_release()
         self._served.clear()
         self._news.set()
         self._news = asyncio.Event()
+
+    def _verify_previous_release(self) -> None:
+        """Once a new release is served, a rollback can return to the release before it."""
+        reader = self._machine.reader
+        current = current_of(reader, APP)
+        previous, self._current = self._current, current.number
+        if 0 < previous < current.number:
+            self.scheduler.note("previous releases kept")
+            stored = (
+                it for it in served_releases(reader, current, previous) if it.revision.content.files
+            )
+            if previous not in (earlier.number for earlier in stored):
+                self.scheduler.fail("previous release lost", f"{previous} after {current.number}")
+
+    def _release_neighbours(self) -> None:
+        """Commit changes of other applications, each of which brings along a large directory."""
+        for _ in range(self._rng.randint(4, 12) * self._has_neighbours):
+            command = release_of({f"{APP}{self._rng.randrange(8)}": {"a": self._machine.index}})
+            assert command.prepared is not None
+            prepared = replace(command.prepared, size_bytes=_STORED_BYTES_MAX // 3)
+            self._write(replace(command, prepared=prepared))
 
     async def _connect(self) -> None:
         while not self._has_leader.is_set():
@@ -179,7 +210,7 @@ class StateSite(Site):
                 self._reported.pop(program, None)
             return
         if not is_registered:
-            self._put_check(name, CRITICAL, Service(id=name, name=APP))
+            self._put_check(name, CRITICAL, Service(id=name, name=program.habits.service))
         self._show_maintenance(program)
         if kind != SILENT and self._reported.get(program) != program.got:
             self._reported[program] = program.got
@@ -207,7 +238,9 @@ class StateSite(Site):
         if status := self._new_status(program):
             self._put_check(name, status)
         if asked and program.looks in ("", WARNS):
-            self._write(ConfirmChecks(node=name, service=APP, instances=((name, asked),)))
+            self._write(
+                ConfirmChecks(node=name, service=program.habits.service, instances=((name, asked),))
+            )
 
     async def fetch(self, program: Program, known: Answer | None) -> Answer:
         own = storage.place_hash(program.name, program.name)

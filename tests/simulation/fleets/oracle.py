@@ -73,7 +73,24 @@ class Oracle:
             return []
         steady = (each for each in self._lasting if not (each.flaps or each.is_removed))
         found = [each for each in steady if poison.profile in ("", each.profile)]
+        if poison.symptom == EXITS:  # workers that all exit in one step look like jobs that end
+            sizes = Counter(program.group for program in found if program.follows)
+            found = [
+                program
+                for program in found
+                if not program.is_worker
+                or (
+                    program.follows and sizes[program.group] > self._step_size(sizes[program.group])
+                )
+            ]
         return found if len(found) > poison.holders_max else []
+
+    def _step_size(self, programs: int) -> int:
+        """How many of so many programs of one service and profile the first step takes."""
+        if self.first_step == "all":
+            return programs
+        size = int(self.first_step.rstrip("%"))
+        return math.ceil(programs * size / 100) if "%" in self.first_step else size
 
     @property
     def _must_go_back(self) -> bool:
@@ -124,15 +141,15 @@ class Oracle:
         if self._shows_in_first_step:
             self._verify_first_step(program)
         if not (self.poison or self.event) and program.follows and program.is_starting:
-            followers = [each for each in self.programs if each.follows and not each.is_removed]
+            living = (it for it in self.programs if it.follows and not it.is_removed)
+            followers = [it for it in living if it.habits.service == program.habits.service]
             self._verify_serving(followers)
             self._verify_serving([each for each in followers if each.profile == program.profile])
 
     def _verify_first_step(self, program: Program) -> None:
         """One that leaves is replaced. So a value on which programs exit is tried twice."""
-        alike = [it for it in self._members if it.follows and it.profile == program.profile]
-        size = int(self.first_step.rstrip("%"))
-        size = math.ceil(len(alike) * size / 100) if "%" in self.first_step else size
+        alike = [it for it in self._members if it.follows and it.group == program.group]
+        size = self._step_size(len(alike))
         size *= 2 if self.poison and self.poison.symptom == EXITS else 1
         reached = [each for each in alike if each in self._got_s and not each.is_removed]
         if not program.follows or sum(each in self._lasting for each in reached) > size:
@@ -146,6 +163,7 @@ class Oracle:
     def _verify_return(self, program: Program) -> None:
         """Only a restore may restart them all."""
         steady = [each for each in self._lasting if each.follows and not each.is_removed]
+        steady = [each for each in steady if each.habits.service == program.habits.service]
         is_calm = self.site.stale_s < self._began_s and not any(each.flaps for each in steady)
         if self.withdrawn_s < math.inf and is_calm and program in steady and len(steady) > 1:
             self.site.scheduler.note("paced returns")
@@ -208,6 +226,8 @@ class Oracle:
         note(kind)
         if is_completed:
             note(f"{kind} completed")
+        elif self.event in ("jobs", "scaling to zero"):
+            self._fail("good release lost", f"to {self.event}")
         elif self.event:
             note(f"good releases lost to {self.event}")
         elif any(each.flaps for each in self._members):

@@ -10,10 +10,14 @@ import itertools
 import json
 import re
 import tempfile
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
+from registry.features.appconfig.releases import retention
 from simulation.cluster.cluster import Cluster
 
 _APP = "shop"
@@ -25,6 +29,9 @@ _MANIFEST = f"layout: folders\nrollout: {{bake: {_BAKE_S}s, grace: 2s, timeout: 
 _SECRETS = ("password", "key")
 #: The kinds of changes, with their weights. No program has the profile `staging`.
 _KINDS = {"file": 3, "staging": 1, "override": 2, "password": 3, "key": 1, "rollback": 1}
+#: A large directory has so many further applications, and takes a fifth of the room for releases.
+_NEIGHBOURS, _NEIGHBOUR_BYTES = 8, 40_000
+_STORED_BYTES_MAX = 24 * (66 << 10)
 
 
 @dataclass(frozen=True)
@@ -46,7 +53,8 @@ async def week(cluster: Cluster) -> None:
             agent.crash(loses_power=False)
             agent.keys["acl"] = {"enabled": True, "tokens": tokens}
             agent.start()
-        await _Week(cluster).run()
+        with patch.object(retention, "STORED_BYTES_MAX", _STORED_BYTES_MAX):
+            await _Week(cluster).run()
 
 
 class _Week:
@@ -65,11 +73,19 @@ class _Week:
         self._fate = "recovers"  # what becomes of these programs
         size = self._rng.choice((1, 2, 2, 3, 5))
         self._got: dict[str, dict[str, int]] = {f"p{number}": {} for number in range(size)}
+        self._services = {name: self._rng.choice((_APP, _APP, "mailer")) for name in self._got}
+        self._services["p0"] = _APP
+        self._served_tags = [0]  # of the files that have stayed, the oldest first
+        self._neighbours: dict[str, str] = {}  # their files, if the directory is large
+        for number in range(self._rng.choice((0, _NEIGHBOURS))):
+            self._neighbours[f"zone{number}/default.yaml"] = "tag: 0"
+            self._neighbours[f"zone{number}/data.txt"] = self._rng.randbytes(_NEIGHBOUR_BYTES).hex()
 
     async def run(self) -> None:
         await self._cluster.put("/v1/release/apply", json.dumps(self._body("file", 0)))
         for name in self._got:
             self._cluster.tester.spawn(self._follow(name))
+        self._cluster.tester.spawn(self._run_jobs())
         for _ in range(_DAYS):
             await asyncio.sleep(5 * _CHECK_S)
             for kind in self._rng.choices(
@@ -82,6 +98,7 @@ class _Week:
             await self._verify_secrets()
             self._verify_result()
             await self._verify_values()
+            await self._verify_previous_files()
             await self._verify_files_stay_back()
             self._changes.clear()
             self._lost.clear()
@@ -103,7 +120,7 @@ class _Week:
     async def _follow(self, name: str) -> None:
         """Reload the configuration, and send a heartbeat that fails while a value is fatal."""
         cluster = self._cluster
-        service = {"Name": _APP, "ID": name, "Check": {"TTL": "24h"}}
+        service = {"Name": self._services[name], "ID": name, "Check": {"TTL": "24h"}}
 
         async def register() -> str:
             reply = await self._put("agent/service/register", **service)
@@ -130,6 +147,24 @@ class _Week:
                 verb = "fail"
             await self._put(f"agent/check/{verb}/service:{name}")
 
+    async def _run_jobs(self) -> None:
+        """A service of short jobs is often at zero. No value harms a job."""
+        for number in itertools.count():
+            await asyncio.sleep(self._rng.uniform(0, 10 * _BAKE_S))
+            name = f"job{number}"
+            check = {"TTL": "24h", "Status": "passing"}
+            await self._put("agent/service/register", Name="job", ID=name, Check=check)
+            path = f"/v1/appconfig/{_APP}?profile=prod&instance={name}&index=1"
+            for _ in range(self._rng.randint(1, 2 * _BAKE_S)):
+                await self._cluster.http(self._cluster.clients[0], "GET", path)
+                await self._put(f"agent/check/pass/service:{name}")
+                await asyncio.sleep(_CHECK_S)
+            await self._put(f"agent/service/deregister/{name}")
+            self._cluster.note("jobs ended")
+
+    def _most_in_a_service(self, names: Iterable[str]) -> int:
+        return max(Counter(self._services[name] for name in names).values(), default=0)
+
     def _note_answer(self, name: str, new: dict[str, int]) -> None:
         old = self._got[name]
         self._got[name] = new
@@ -139,7 +174,8 @@ class _Week:
         if old.get("file") in self._fatal and new["file"] < old["file"]:
             self._taken_back.add(old["file"])
         for tag in self._fatal.intersection(new.values()):
-            if sum(tag in each.values() for each in self._got.values()) > 1:
+            holders = (name for name, values in self._got.items() if tag in values.values())
+            if self._most_in_a_service(holders) > 1:
                 self._fail("first step", f"the fatal tag {tag} has reached a second program")
 
     # The team
@@ -157,6 +193,7 @@ class _Week:
             f"{_APP}/staging.yaml": f"file: {self._files['staging']}",
             "team/prod.yaml": f"file: {self._files['neighbour']}",
         }
+        files |= self._neighbours
         self._jobs.append(files)
         return {"Files": files, "Repository": _APP}
 
@@ -215,12 +252,22 @@ class _Week:
         await self._put("release/apply", Resume=_APP)  # ends the hold, if there is one
 
     async def _push(self, kind: str, tag: int) -> Any:
-        return (await self._put("release/apply", **self._body(kind, tag))).json()
+        """In a large directory, the push also changes a neighbour, which can then go back."""
+        app = f"zone{self._rng.randrange(_NEIGHBOURS)}"
+        if self._neighbours:
+            self._neighbours[f"{app}/default.yaml"] = f"tag: {next(self._tags)}"
+        answer = (await self._put("release/apply", **self._body(kind, tag))).json()
+        if any(
+            (it["Application"], it["State"]) == (app, "applied") for it in answer["Applications"]
+        ):
+            await self._verify_rollback(app)
+        return answer
 
     async def _expect_file(self, tag: int) -> None:
         await self._cluster.within(300, "endless rollout", self._unfinished)
         if self._got["p0"]["file"] != tag:
             self._fail("good release lost", f"wanted tag {tag}")
+        await self._verify_previous_files()
 
     async def _expect_return(self, tag: int) -> None:
         async def holders() -> str:
@@ -341,7 +388,7 @@ class _Week:
             await self._push("banner", next(self._tags))
             await asyncio.sleep(self._rng.uniform(0, self._rng.choice((2, 2, 8)) * _BAKE_S))
         # A step replaces an instance that leaves, but only once.
-        if not 1 <= len(self._harmed) <= (2 if self._fate == "exits" else 1):
+        if not 1 <= self._most_in_a_service(self._harmed) <= (2 if self._fate == "exits" else 1):
             self._fail("first step", f"tag {tag} has harmed {sorted(self._harmed)}")
 
     async def _unfinished(self) -> str:
@@ -358,6 +405,20 @@ class _Week:
     async def _has_failed(self, change: _Change) -> bool:
         release = (await self._cluster.read(f"/v1/release/state/{change.number}")).json()
         return bool(release["Applications"][0]["State"] == "failed")
+
+    async def _verify_previous_files(self) -> None:
+        """Unless the first files are served again, a rollback has somewhere to go."""
+        tag = self._got["p0"]["file"]
+        self._served_tags = [*(each for each in self._served_tags if each < tag), tag]
+        if len(self._served_tags) > 1:
+            await self._verify_rollback(_APP)
+
+    async def _verify_rollback(self, app: str) -> None:
+        """After a failure or a secret, the plan asks for the release to return to, with 400."""
+        reply = await self._put("release/plan", Rollback={"Application": app, "Release": 0})
+        if reply.status not in (200, 400):
+            self._fail("previous release lost", f"{app}: {reply}")
+        self._cluster.note("previous releases kept")
 
     async def _verify_secrets(self) -> None:
         """A secret is lost only by its own fault or after a warning, and its author learns that."""

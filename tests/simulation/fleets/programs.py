@@ -4,7 +4,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from simulation.fleets.site import CHECK_S, Answer
+from simulation.fleets.site import APP, CHECK_S, Answer
 
 if TYPE_CHECKING:
     from simulation.fleets.fleet import Fleet
@@ -35,6 +35,7 @@ class Habits:
     start_s: float  # at most; 0 if it takes a configuration without a restart
     while_starting: str  # it looks like this symptom
     has_agent: bool
+    service: str = APP  # under another name, only its reports make it a part of the application
 
 
 class Program:
@@ -62,7 +63,16 @@ class Program:
         self._tasks = [self._site.spawn(each()) for each in (self._follow, self._flap)]
 
     def __repr__(self) -> str:
-        return f"{self.name} ({self.profile}, {self.habits.kind}{', flaps' * self.flaps})"
+        sort = f"{self.habits.service}, {self.profile}, {self.habits.kind}"
+        return f"{self.name} ({sort}{', flaps' * self.flaps})"
+
+    @property
+    def group(self) -> tuple[str, str]:
+        return self.habits.service, self.profile
+
+    @property
+    def is_worker(self) -> bool:
+        return self.habits.service != APP
 
     @property
     def looks(self) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
+from simulation.fleets.programs import FAILS, FETCHES, ONCE, REPORTS, Habits
 from simulation.fleets.site import CHECK_S, GRACE_S, TIMEOUT_S
 
 if TYPE_CHECKING:
@@ -53,6 +54,30 @@ async def _scaling(fleet: Fleet) -> None:
         await fleet.site.sleep(fleet.rng.uniform(0, 300))
 
 
+async def _scaling_to_zero(fleet: Fleet) -> None:
+    """All workers stop, and come back later."""
+    workers = [program for program in fleet.living if program.is_worker]
+    for program in workers:
+        program.remove()
+    await fleet.site.sleep(fleet.rng.uniform(10, 900))
+    for program in workers:
+        fleet.add(program.profile, program.habits)
+
+
+async def _jobs(fleet: Fleet) -> None:
+    """Short jobs read the configuration, and may overlap."""
+    profile = fleet.rng.choice(fleet.living).profile
+    habits = Habits(fleet.rng.choice((REPORTS, FETCHES, ONCE)), 0, FAILS, True, "job")
+    running = []
+    for _ in range(fleet.rng.randint(1, 12)):
+        running.append(fleet.add(profile, habits))
+        await fleet.site.sleep(fleet.rng.uniform(1, 60))
+        while len(running) > fleet.rng.randint(0, 2):
+            running.pop(0).remove()
+    for job in running:
+        job.remove()
+
+
 async def _warnings(fleet: Fleet) -> None:
     """All programs warn for a while. A step waits for that to end."""
     for has_warning in (True, False):
@@ -80,6 +105,8 @@ EVENTS: dict[str, Callable[[Fleet], Awaitable[None]]] = {
     "a rolling restart": _rolling_restart,
     "maintenance": _maintenance,
     "scaling": _scaling,
+    "scaling to zero": _scaling_to_zero,
+    "jobs": _jobs,
     "warnings": _warnings,
     "a stopped neighbour": _stopped_neighbour,
     "rare heartbeats": _rare_heartbeats,
