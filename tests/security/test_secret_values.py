@@ -198,7 +198,7 @@ def test_rotation_and_a_missing_key(tmp_path: Path) -> None:
         agent.ok("PUT /v1/agent/reload")
         assert agent.ok("GET /v1/appconfig/new") == {"password": TEXT}
         assert "lacks the key whose SHA-256" in agent.send("GET /v1/appconfig/old").text
-    body = with_secrets("other", password=TEXT)[1]
+    body = with_secrets("new", other=TEXT)[1]
     with guarded_thread(tmp_path, "a", *SERVER) as agent:
         assert "set secrets.key_file" in agent.send("GET /v1/appconfig/new").text
         assert "set secrets.key_file" in agent.send("PUT /v1/release/apply", body=body).text
@@ -227,7 +227,9 @@ def test_registry_key_services(tmp_path: Path, caplog: pytest.LogCaptureFixture)
     keys = ReversingKeys()
     settings = {"key_service": "reverse"}
     with guarded_thread(tmp_path, "a", *SERVER, plugins={"keys": keys}, secrets=settings) as agent:
-        reply = agent.send("PUT /v1/release/apply", body=with_secrets("pay", password=TEXT)[1])
+        files_body, secret_body = with_secrets("pay", password=TEXT)
+        agent.ok("PUT /v1/release/apply", body=files_body)
+        reply = agent.send("PUT /v1/release/apply", body=secret_body)
         assert "cannot encrypt" in reply.text
         assert not re.search("cannot wrap [0-9a-f]", reply.text + caplog.text)
         keys.is_broken = False

@@ -389,7 +389,7 @@ def test_what_starts_after_an_answer_and_then_without_the_agent(
 
 
 def test_a_new_container_starts_from_the_result_on_its_volume(server: Any) -> None:
-    program = ["-once", "-wait=0", "-env=A", "--", "sh", "-c", "exit $A"]
+    program = ["-once", "-profile=prod", "-wait=0", "-env=A", "--", "sh", "-c", "exit $A"]
     server.answers = [(200, 5, "a", '{"A":"5"}')]
     assert run(server, "exec", *program) == 5
     moved = ["-http-addr=127.0.0.1:1", "-instance=web-2", "-node=other", "-token=new"]
@@ -397,6 +397,16 @@ def test_a_new_container_starts_from_the_result_on_its_volume(server: Any) -> No
     moved.append("-cache-any-agent")
     assert main(["appconfig", "exec", "web", *moved, *program]) == 5
     assert main(["appconfig", "exec", "mail", *moved, *program]) == 1
+
+
+def test_the_copy_of_an_instances_profiles_serves_only_that_instance(server: Any) -> None:
+    program = ["-once", "-wait=0", "-env=A", "--", "sh", "-c", "exit $A"]
+    server.answers = [(200, 5, "a", '{"A":"5"}')]
+    assert run(server, "exec", "-instance=web-1", *program) == 5
+    offline = ["appconfig", "exec", "web", "-http-addr=127.0.0.1:1", "-cache-any-agent"]
+    assert main([*offline, "-instance=web-1", *program]) == 5
+    assert main([*offline, "-instance=web-2", *program]) == 1
+    assert main([*offline, *program]) == 1
 
 
 def test_an_upgraded_command_starts_from_the_copy_of_0_11(cache: Path, tmp_path: Path) -> None:

@@ -108,8 +108,8 @@ async def test_the_setting_of_the_leader_applies_also_to_a_restored_snapshot(
         for value in range(3):
             await other.ok("PUT /v1/kv/big/a", body=value)
         assert len((await other.ok("GET /v1/history/big/a"))["Versions"]) == 2
-        removed = await other.ok("GET /v1/history/config/a")
-        assert (removed["Kept"], removed["Versions"]) == (False, [])
+        stopped = await other.until("/v1/history/config/a", lambda it: it["Versions"])
+        assert (stopped["Kept"], len(stopped["Versions"])) == (False, 1)
 
 
 @pytest.mark.parametrize(
