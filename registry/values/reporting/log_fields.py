@@ -14,7 +14,7 @@ from typing import NamedTuple, override
 
 #: In a format string: `key=value`, or a lone `%s`, which may stand for `LogFields`.
 _FIELD = re.compile(
-    r"""(?<![^:\s])((?:[\w.-]++|%s)=(?:"[^"]*+"|\[[^\[\]]*+\]|[^\s",;]*+)|%s)(?![^\s,;])"""
+    r"""(?<![^:\s])((?:[\w.-]++|%s)=(?:"[^"]*+"|\[[^\[\]]*+\]|[^\s",;]*+(?<!=%))|%s)(?![^\s,;])"""
 )
 #: Each match takes one argument: a placeholder, or `*` as its width.
 _PLACEHOLDER = re.compile(r"%|(?<=[%.-])\*")
