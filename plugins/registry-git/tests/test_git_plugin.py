@@ -507,7 +507,7 @@ async def test_a_commit_releases_only_what_its_token_allows(
         follow(agent, host, pay=await agent.token(key="config/pay-:write"), blog=blog)
         await agent.until("release/list", lambda it: len(it) == 2)
         pin = {"Application": "ledger", "Name": "pin", "Value": "1234", "Secret": True}
-        await agent.ok("PUT release/apply", body={"Set": [pin]})
+        await agent.ok("PUT release/apply", body={"Set": [pin], "Force": True})
         before = (await agent.send(f"GET appconfig/{app}")).text
 
         commit = host.push({f"blog/{app}/default.json": '{"trace": "http://x/${pin}"}'})

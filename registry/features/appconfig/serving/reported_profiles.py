@@ -1,5 +1,6 @@
 """The query for the profiles that an instance reports, for a check or a job beside its program."""
 
+from collections.abc import Iterable
 from typing import Annotated, override
 
 from registry.acl.permissions import Permissions
@@ -50,10 +51,10 @@ class ReportedProfiles(Query[list[Profiles]], tag="config-profiles", frozen=True
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (reports_topic(self.app),)
 
-    def _reports(self, reader: Reader) -> list[Report]:
+    def _reports(self, reader: Reader) -> Iterable[Report]:
         wanted = fold(self.instance)
         if self.node:
             report = REPORTS.get(reader, self.app, fold(self.node), wanted)
             return [report] if report else []
         reports = REPORTS.scan(reader, self.app)
-        return [report for report in reports if fold(report.instance) == wanted]
+        return (report for report in reports if fold(report.instance) == wanted)
