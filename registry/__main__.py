@@ -57,7 +57,7 @@ def main() -> int:
         guard_loop_policy()
         reset_signals_in_forks()
     if is_agent or "".join(sys.argv[1:2]) in _INSPECTING:
-        from registry.agent.process.ending import run_and_end
+        from registry.agent.process.process_exit import run_and_end
 
         try:
             return run_and_end(run)

@@ -17,6 +17,6 @@ check. If it is false, check each name. `explain` names the rule behind a decisi
 for `registry acl explain`.
 
 In *observe mode*, most denials are only reported, so that operators can try out their policies
-(`observing`). Callers never check the mode. For a decision that must hold even then, they ask
+(`observe_mode`). Callers never check the mode. For a decision that must hold even then, they ask
 `permissions.enforced`.
 """

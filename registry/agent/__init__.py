@@ -6,5 +6,5 @@ its reads and writes to a server.
 
 Start with `process.main`. `build` creates the parts of an agent and connects them, and `node`
 starts and stops them. Front ends such as HTTP see only `facade`, and read and write through a
-`caller`. `registry.config` reads the configuration, and `reloading` applies a new one.
+`caller`. `registry.config` reads the configuration, and `reloader` applies a new one.
 """

@@ -46,7 +46,7 @@ from registry.agent.gossip.coordinates import CoordinateSync
 from registry.agent.gossip.events import PREFIX, GossipEvents, concerns
 from registry.agent.identity import node_id, server_id
 from registry.agent.local.anti_entropy import AntiEntropy
-from registry.agent.local.sourced import SourcedServices
+from registry.agent.local.service_sources import SourcedServices
 from registry.agent.local.state import LocalState
 from registry.agent.local.sync_reports import SyncReports
 from registry.agent.plugin_calls import send_call
@@ -55,10 +55,10 @@ from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.refusals import Refusals
-from registry.agent.reloading import Reloader
+from registry.agent.reloader import Reloader
 from registry.agent.roles.base import AgentRole
+from registry.agent.telemetry.metric_tasks import report
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.telemetry.reporting import report
 from registry.agent.telemetry.well_known import declare_well_known
 from registry.agent.watches.manager import Render, Watches
 from registry.agent.zeroed_files import discard_zeroed_files

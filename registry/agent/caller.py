@@ -80,7 +80,7 @@ class Caller(msgspec.Struct, frozen=True, eq=False):
         return self.agent.acl.resolver
 
     def read[T](self, query: Query[T], options: ReadOptions) -> Awaitable[ReadResult[T]]:
-        """Ask a server for a query's result. `registry.agent.reading` can also use the views."""
+        """Ask a server for a query's result. `registry.agent.reads` can also use the views."""
         return self.views.own_changes.read(self.backend, query, options, self.token)
 
     def write[T](self, command: Command[T]) -> Coroutine[Any, Any, T | Refused]:

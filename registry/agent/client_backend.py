@@ -59,10 +59,10 @@ from registry.server.datacenters import RemoteBackend
 from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.connection_rules import KEYS_NEED_KEY
 from registry.server.peers.fair_calls import FairTarget
-from registry.server.peers.forwarding import Hold
+from registry.server.peers.forwarder import Hold
 from registry.server.peers.server_list import ServerList
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.agent.client")
 

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_move, own_directory
-from registry.config.loading import LoadedConfig
+from registry.config.loader import LoadedConfig
 from registry.config.validation_report import Finding
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected, StorageError

@@ -17,11 +17,11 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.watches.status import Results
     from registry.config.values import AgentConfig
     from registry.plugin_api import Configurations, Drains, Leases, Releases, Timeline
-    from registry.server.reading.query_cache import QueryCache
+    from registry.server.reads.query_cache import QueryCache
     from registry.state.machine import StateMachine
     from registry.values.catalog import Check
     from registry.values.definitions import WatchDefinition
-    from registry.values.reporting.metric_specs import MetricSpec
+    from registry.values.telemetry.metric_specs import MetricSpec
 
 
 class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):

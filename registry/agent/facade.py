@@ -27,7 +27,7 @@ from registry.config.values import AgentConfig
 from registry.plugins import Plugins
 from registry.raft.shell.reports import LogStatus
 from registry.runtime.log_limiter import LogLimiter
-from registry.server.reading.cache_validator import CacheValidator
+from registry.server.reads.cache_validator import CacheValidator
 
 logger = logging.getLogger("registry.agent")
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from registry.agent.caller import Caller
-from registry.agent.reading import Found, read_cached, read_shared
+from registry.agent.reads import Found, read_cached, read_shared
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.catalog import InstanceHealth, Locality
 

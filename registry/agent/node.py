@@ -15,7 +15,7 @@ from typing import TextIO
 
 from registry.agent.build import AgentParts, FrontEnds, Resources, build_role
 from registry.agent.facade import AgentFacade
-from registry.agent.gossip.joining import (
+from registry.agent.gossip.join import (
     JoinFailed,
     JoinPlan,
     join_at_start,
@@ -27,15 +27,15 @@ from registry.agent.process.logs import LogTap, write_line
 from registry.agent.process.startup import AgentStartup
 from registry.agent.process.systemd import Systemd
 from registry.agent.protocols import Membership
-from registry.agent.reloading import Reloader
+from registry.agent.reloader import Reloader
 from registry.agent.roles.base import AgentRole
-from registry.agent.telemetry.reporting import add_collectors, count_hook_events
+from registry.agent.telemetry.metric_tasks import add_collectors, count_hook_events
 from registry.calls.syncs import OWN_CHECKS_WAIT_S
 from registry.errors import RegistryError
 from registry.membership.agent_tags import PROOF_TAG, proof_tag
 from registry.runtime.supervisor import Supervisor, Work, supervise
 from registry.runtime.tasks import is_set_within, main_cause, task_group
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")

@@ -27,7 +27,7 @@ from registry.storage.store import Reader
 if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.host import CallTable, ReplicatedState
 
-#: The plugin, handler and permission of the core's own call (`self_checks.trial_start`).
+#: The plugin, handler and permission of the core's own call (`self_checks.dry_run_start`).
 TRIAL_START: Final[tuple[str, str, RequiredPermission]] = (
     BUILTIN,
     "trial-start",

@@ -11,7 +11,7 @@ from registry.config.discovery import JOIN_KEYS
 from registry.config.values import AgentConfig, Tokens
 from registry.plugin_api import Api, HttpRelay, PluginStore
 from registry.plugins.lifecycle import AgentFacts, SendCall
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 from registry.values.text.discovery import redact_join
 
 

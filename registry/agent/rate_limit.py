@@ -11,7 +11,7 @@ from registry.calls.base import Call
 from registry.config.values import RequestLimitsConfig
 from registry.errors import LeaderRateLimited, Overloaded, RateLimited
 from registry.state.base import Command, Query
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 

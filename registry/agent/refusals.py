@@ -1,6 +1,6 @@
 """The reasons why an agent currently refuses requests. `registry status` shows them."""
 
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 
 class Refusals:

@@ -2,7 +2,7 @@
 
 A restart should disturb clients only for a moment, and most of the start is spent on importing
 modules. So the agent first reads its configuration and opens the HTTP sockets. From then on clients
-wait for an answer instead of being refused (`registry.agent.process.listening`).
+wait for an answer instead of being refused (`registry.agent.process.listen_sockets`).
 """
 
 import json
@@ -22,7 +22,7 @@ from registry.agent.data_directory import lock_data_directory
 from registry.agent.process import crash_report
 from registry.agent.process.forks import withheld_from_forks
 from registry.agent.process.host import validate_write_permissions
-from registry.agent.process.listening import PortUse, early_sockets, validate_new_ports
+from registry.agent.process.listen_sockets import PortUse, early_sockets, validate_new_ports
 from registry.agent.process.signals import EarlySignals
 from registry.agent.process.startup import (
     BROKEN_PLUGIN,
@@ -78,7 +78,7 @@ def try_start() -> NoReturn:
     """Perform a server's start as far as possible without serving or opening stores, and exit.
 
     A running server, perhaps of another version, calls this in a new process for `ok-to-stop`
-    (`registry.agent.self_checks.trial_start`). Standard input has a JSON pair: the arguments, and
+    (`registry.agent.self_checks.dry_run_start`). Standard input has a JSON pair: the arguments, and
     the ports that the running server holds. So the name, the input and the report must not change.
     """
     arguments, held = msgspec.convert(json.load(sys.stdin), tuple[list[str], list[PortUse]])

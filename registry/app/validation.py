@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from registry import builtins
 from registry.agent.consul_import import consul_import
+from registry.agent.files.definition_validator import DefinitionValidator, lost_checks
 from registry.agent.files.last_good import (
     lost_settings,
     stored_versions,
     take_unclear_that_ran,
     warning_of_unclear,
 )
-from registry.agent.files.problems import DefinitionValidator, lost_checks
 from registry.agent.files.protections import stored_protections
 from registry.agent.process.startup import load_plugins, start_errors
 from registry.app.lint import Linter
@@ -25,7 +25,7 @@ from registry.config.definition_schema import Schema, definition_schema
 from registry.config.error_collector import ErrorCollector, MissingOnHost
 from registry.config.files import ConfigSource, Content, Unreadable, read_paths
 from registry.config.flags import COMMAND_LINE, AgentFlags
-from registry.config.loading import (
+from registry.config.loader import (
     PACKAGES,
     Examination,
     LoadedConfig,

@@ -5,7 +5,7 @@ from typing import Any, override
 
 import msgspec
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.calls.base import CallTarget, LeaderCall, decode, encode
 from registry.enums import ReadMode
 from registry.runtime.background import in_background

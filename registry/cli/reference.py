@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 
-from registry.app.reference.writing import blocks, code_block, escaped, link, outside_code, table
+from registry.app.reference.markdown import blocks, code_block, escaped, link, outside_code, table
 from registry.cli.command import CLIENT_FLAGS, PARTITION_FLAG, PROGRAM, SERVER_FLAGS
 from registry.cli.table import COMMANDS, GROUPS, load
 from registry.config.flags import AGENT_FLAGS

@@ -39,7 +39,7 @@ def _without_plugins(paths: Sequence[Path]) -> _Bodies | None:
 def _with_plugins(paths: Sequence[Path]) -> _Bodies:
     from registry.app.plugins import load_all
     from registry.cli.commands.plugins import brief_plugin_errors
-    from registry.config.loading import file_formats
+    from registry.config.loader import file_formats
 
     with brief_plugin_errors():
         plugins = load_all()

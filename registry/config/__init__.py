@@ -1,12 +1,12 @@
 """Configuration: from flags, files and definitions to the settings that an agent runs with.
 
-Start with `values`, which describes every key, and `loading`, which runs the steps: `files` finds
-and reads the files, `decoding` validates their keys against `key_table`, `merging` puts them
-together, `finalize` fills in the defaults, and `rules` rejects what cannot work. The result is a
-`values.AgentConfig`. `definition_reader` reads the services, checks and watches of those files.
-`dialects` says which values a file or a registration may write.
-`key_verdicts` lists the keys that do not simply work; `validation_report` collects the verdicts.
-`reload_plan` computes what a new configuration changes, and `protections` what it must not lose.
+Start with `values`, which describes every key, and `loader`, which runs the steps: `files` finds
+and reads the files, `decoder` validates their keys against `key_table`, `merge` puts them
+together, `final_config` fills in the defaults, and `rules` rejects what cannot work. The result is
+a `values.AgentConfig`. `definition_reader` reads the services, checks and watches of those files.
+`dialects` says which values a file or a registration may write. `unsupported_keys` lists the keys
+that do not simply work; `validation_report` collects the verdicts. `reload_plan` computes what a
+new configuration changes, and `protections` what it must not lose.
 
 Nothing here runs an agent, so `registry validate` needs no more than this package.
 """

@@ -33,7 +33,7 @@ from registry.values.definitions import (
     WatchDefinition,
     pack_settings,
 )
-from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
+from registry.values.fields.decoder import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.api_names import api_name
 from registry.values.watch_types import WATCH_TYPES

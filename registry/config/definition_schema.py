@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from registry.config.check_types import BUILTIN, CheckSyntax, syntax_of
-from registry.config.decoding import SCHEMA_KEY
+from registry.config.decoder import SCHEMA_KEY
 from registry.config.definition_reader import (
     WATCH_FIELDS,
     WATCH_LISTS,

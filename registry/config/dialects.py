@@ -14,7 +14,7 @@ from typing import Any, Final
 from registry.config.error_collector import InvalidKey
 from registry.errors import closest_name, did_you_mean
 from registry.values.fields.absent_features import absence_reason
-from registry.values.fields.decoding import Converted, Dialect, Leaf, ListKind, MapKind, ObjectKind
+from registry.values.fields.decoder import Converted, Dialect, Leaf, ListKind, MapKind, ObjectKind
 from registry.values.text.durations import DURATION, SECOND, parse_duration
 
 _GO_MAP: Final = "map[string]interface {}"

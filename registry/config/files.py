@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 import msgspec
 from msgspec.structs import replace
 
-from registry.config.decoding import SCHEMA_KEY, Decoded, decode
+from registry.config.decoder import SCHEMA_KEY, Decoded, decode
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.file_rules import ERRORS_MAX, parse, read_text, validate_meaning
 from registry.config.formats import Load, line_of

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from registry.config.key_table import KEYS
-from registry.config.merging import merged, nested
+from registry.config.merge import merged, nested
 from registry.runtime import start_state
 from registry.values.text.durations import parse_duration
 from registry.values.text.goflags import Flag, FlagError, boolean, help_text, integer, parse_flags

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from registry.config.key_table import OLD_NAMES
-from registry.config.merging import flattened, merged, nested
+from registry.config.merge import flattened, merged, nested
 
 #: Former key names that, when set, also turn on another setting.
 _IMPLIED = {

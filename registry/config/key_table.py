@@ -1,10 +1,10 @@
-"""All keys of a configuration file, from `registry.config.values` and `key_verdicts`.
+"""All keys of a configuration file, from `registry.config.values` and `unsupported_keys`.
 
 Uses of a key:
 
 - core: takes effect.
 - old: the former name of a core key, still accepted.
-- ignored: its value never reaches the agent; `registry.config.key_verdicts` says why.
+- ignored: its value never reaches the agent; `registry.config.unsupported_keys` says why.
 - none: a field that files cannot set.
 
 Kinds: string, bool, int, uint, float; duration (a string such as "10s"); strings (a list); map (of
@@ -20,8 +20,8 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 from msgspec import Struct, field
 from msgspec.structs import FieldInfo, fields
 
-from registry.config.key_verdicts import ROWS
-from registry.config.merging import key_name, named_section
+from registry.config.merge import key_name, named_section
+from registry.config.unsupported_keys import ROWS
 from registry.config.values import OLD_TLS_NAMES, AgentConfig
 from registry.values.fields.bounds import Unsigned
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.config.merging import flattened, merged, nested
+from registry.config.merge import flattened, merged, nested
 from registry.errors import ConfigError
 
 _ACL: Final = "acl.enabled"

@@ -11,10 +11,10 @@ import msgspec
 
 from registry.api_objects.agent import ChangeOutcome, ItemChange, ItemKind, ReloadObject
 from registry.config.features import with_features_off
-from registry.config.finalize import OWN_ADDRESSES
+from registry.config.final_config import OWN_ADDRESSES
 from registry.config.key_table import KEYS
-from registry.config.loading import LoadedConfig
-from registry.config.merging import flattened, key_name, with_field_of
+from registry.config.loader import LoadedConfig
+from registry.config.merge import flattened, key_name, with_field_of
 from registry.config.tls import listeners
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError

@@ -1,4 +1,4 @@
-"""Applies the table of `registry.config.key_verdicts` to the keys that the sources set."""
+"""Applies the table of `registry.config.unsupported_keys` to the keys that the sources set."""
 
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
@@ -6,8 +6,8 @@ from typing import Any
 
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import KEYS, OLD_NAMES
-from registry.config.key_verdicts import ROWS
-from registry.config.merging import flattened
+from registry.config.merge import flattened
+from registry.config.unsupported_keys import ROWS
 from registry.config.values import AgentConfig
 from registry.values.text.durations import parse_duration
 

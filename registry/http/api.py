@@ -14,7 +14,7 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from registry.acl.filtering import Filtered, FilteringPermissions, is_anonymous, tenant_of
+from registry.acl.filtered_results import Filtered, FilteringPermissions, is_anonymous, tenant_of
 from registry.acl.permissions import Permissions
 from registry.agent.acl.revocation import while_permissions_last
 from registry.agent.caller import Caller

@@ -3,7 +3,7 @@
 from functools import partial
 
 from registry.agent.build import FrontEnds
-from registry.agent.process.listening import OpenSockets
+from registry.agent.process.listen_sockets import OpenSockets
 from registry.http.schemas.catalog_objects import show_record
 from registry.http.server import HttpServer
 from registry.http.watch_data import render_watch

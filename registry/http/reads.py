@@ -5,7 +5,7 @@
 
 Both take the token, `?dc=`, the mode, `?index=` and `?cached` from the request. Both answer from a
 view if `Query.cache_policy` allows it (`registry/agent/views/DESIGN.md`). Data that does not come
-from a single query has no view, so `registry.http.requests.caching` caches it for `?cached`.
+from a single query has no view, so `registry.http.requests.cache_control` caches it for `?cached`.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -14,7 +14,7 @@ from typing import Any, Literal, overload
 
 import msgspec
 
-from registry.agent.reading import read_shared
+from registry.agent.reads import read_shared
 from registry.errors import NoPath
 from registry.http.api import (
     JSON_TYPE,
@@ -32,7 +32,7 @@ from registry.http.requests.params import FILTER, NEAR, NO_PATH, NODE_META
 from registry.http.responses.errors import to_error
 from registry.http.responses.long_responses import in_slices, in_turn, set_list
 from registry.runtime.background import Throttle, in_background
-from registry.server.reading.filters import CompiledFilter, compile_soon
+from registry.server.reads.filters import CompiledFilter, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.pages import Pages
 

@@ -20,18 +20,18 @@ from starlette.types import ASGIApp
 from uvicorn.server import ServerState
 
 from registry.agent.facade import AgentFacade
-from registry.agent.process import listening
+from registry.agent.process import listen_sockets
 from registry.agent.process.collector import RequestCollections
-from registry.agent.process.listening import ListenAddress, OpenSockets, open_socket
+from registry.agent.process.listen_sockets import ListenAddress, OpenSockets, open_socket
 from registry.config.tls import server_context
 from registry.errors import ConfigError
 from registry.http.app import application_routes, build_routes, create_application
 from registry.http.connections.admission import Admission, ConnectionLimit
 from registry.http.connections.deadlines import Deadlines
+from registry.http.connections.flood_filter import area_of, verdict_of
 from registry.http.connections.memory import ClientMemory
 from registry.http.connections.protocol import LimitedProtocol
 from registry.http.connections.relay import PipelineRelay
-from registry.http.connections.screening import area_of, verdict_of
 from registry.http.connections.tls import HttpsContext
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.extensions import HttpExtension, http_hook
@@ -60,8 +60,8 @@ class HttpServer:
 
     `start` opens all listeners or none. It raises `ConfigError` with one line that names the
     address and the remedy. `drain` lets requests finish, `stop` cancels the rest. `sockets` are
-    already open and are used instead of new ones (`listening`). Tests pass `listeners` to replace
-    the configured ones.
+    already open and are used instead of new ones (`listen_sockets`). Tests pass `listeners` to
+    replace the configured ones.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class HttpServer:
         request_pipeline: RequestPipeline | None = None,
     ) -> None:
         self.agent = agent
-        configured = listening.configured_listeners(agent.config)
+        configured = listen_sockets.configured_listeners(agent.config)
         self.listeners = configured if listeners is None else listeners
         self._sockets: OpenSockets = {} if sockets is None else sockets
         given = agent.config.http_config

@@ -9,7 +9,7 @@ from registry.http.schemas.catalog_objects import (
     NodeObject,
     ServiceNodeObject,
 )
-from registry.server.reading.filters import (
+from registry.server.reads.filters import (
     CompiledFilter,
     InvalidFilter,
     compile_expression,

@@ -30,7 +30,7 @@ import msgspec
 
 from registry.membership.addresses import Address
 from registry.membership.swim.wire import SwimNode
-from registry.values.reporting.log_fields import LogFields
+from registry.values.telemetry.log_fields import LogFields
 
 #: How many TCP requests a node serves at a time. Further requests wait, except pings.
 STREAMS_MAX = 128

@@ -12,7 +12,7 @@ from registry.membership.merge_rules import ForeignServers, MergeRules
 from registry.membership.serf.config import SerfConfig
 from registry.membership.swim.config import SwimConfig
 from registry.values.members import Member
-from registry.values.reporting.recorder import NullRecorder, Recorder
+from registry.values.telemetry.recorder import NullRecorder, Recorder
 
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 

@@ -34,7 +34,7 @@ raises `Overloaded`. Blocking reads have a separate limit: 16,384 for all plugin
 
 from typing import TYPE_CHECKING
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.plugin_api.api import Api
 from registry.plugin_api.cluster import AgentCertificate, Certificates, SnapshotInfo, Snapshots
 from registry.plugin_api.keys import Entry, KeyOperation, Keys, PluginStore, Sessions

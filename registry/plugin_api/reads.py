@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.errors import Unavailable
 from registry.runtime.backoff import retry_pause_s
 

@@ -2,7 +2,7 @@
 
 A plugin is an entry point of the group `registry` in an installed distribution, or a module or
 package in a `-plugin-dir` (`discovery`). The order is: built-in features, installed plugins by
-name, then plugin directories as configured, each sorted by name (`loaded`). A plugin that has its
+name, then plugin directories as configured, each sorted by name (`loader`). A plugin that has its
 settings (`configured`) contributes, in that order. If two plugins use the same name ("http" as a
 check type, `GET /v1/kv/` as a route), the first one gets it (`collection`).
 

@@ -12,7 +12,7 @@ from registry.errors import (
     ConfigError,
     PluginError,
 )
-from registry.plugins.loaded import LoadedPlugins
+from registry.plugins.loader import LoadedPlugins
 from registry.plugins.record import BUILTIN, PluginRecord
 from registry.plugins.redacted_settings import redacted_settings
 from registry.plugins.settings import SETTINGS_KEY, read_settings

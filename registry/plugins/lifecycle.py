@@ -24,7 +24,7 @@ from registry.plugins.supervisor import PluginSupervisor
 from registry.runtime import plugin_logs
 from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.runtime.tasks import run_on
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 
 logger = logging.getLogger("registry.plugins")
 

@@ -7,8 +7,8 @@ import threading
 from collections.abc import Mapping
 from contextlib import suppress
 
-from registry.values.reporting.metric_specs import MetricKind, MetricSpec
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.metric_specs import MetricKind, MetricSpec
+from registry.values.telemetry.recorder import Recorder
 
 #: Most series per plugin; further series are dropped. Plugins and core share a few thousand.
 SERIES_MAX = 256

@@ -28,7 +28,7 @@ class IsolatedServerProtocol(ServerProtocol, frozen=True, kw_only=True):
 
 
 class ProtocolInUse(msgspec.Struct, frozen=True):
-    """A plugin's protocol for one connection, as a `registry.rpc.foreign.ForeignProtocol`."""
+    """A plugin's protocol for one connection, as a `ForeignProtocol` of the RPC server."""
 
     _protocol: IsolatedServerProtocol
     _context: PluginContext | None  # None unless the plugin is started

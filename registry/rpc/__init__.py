@@ -9,5 +9,5 @@ text and fields (`faults`).
 Start at `stream`, the protocol without a socket. `connection` and `session` run it on sockets.
 `server` listens, and `acceptor` has what its sessions share.
 `pool` keeps one connection per peer. `security` has the settings that `encryption` enforces.
-`foreign` hands connections in other protocols, such as Consul's, to plugins.
+`other_protocols` hands connections in other protocols, such as Consul's, to plugins.
 """

@@ -12,21 +12,21 @@ from registry.errors import (
     UnknownMethod,
 )
 from registry.rpc.caller import RemoteClient
-from registry.rpc.foreign import FindProtocol, ForeignCallers, ForeignSession
+from registry.rpc.other_protocols import FindProtocol, ForeignCallers, ForeignSession
 from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
 from registry.rpc.stream import Hello
 from registry.runtime.listener import Accepted
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.pacing.input_turns import InputTurns
+from registry.runtime.pacing.input_slices import InputTurns
 from registry.runtime.shares import (
     QUEUED_BYTES_MAX,
     Budget,
     CallBudget,
     Urgency,
 )
-from registry.values.reporting.publisher import Publisher
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.publisher import Publisher
+from registry.values.telemetry.recorder import Recorder
 
 logger = logging.getLogger("registry.rpc")
 

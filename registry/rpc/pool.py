@@ -29,7 +29,7 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import ConnectionLimits, Hello
 from registry.runtime.backoff import Backoff
 from registry.runtime.tasks import shielded
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.rpc")
 

@@ -24,7 +24,7 @@ from registry.errors import (
     LocalProtocolError,
 )
 from registry.rpc.acceptor import Acceptor, NoticeHandler, RpcHandler
-from registry.rpc.foreign import ForeignSession
+from registry.rpc.other_protocols import ForeignSession
 from registry.rpc.security import TlsPurpose
 from registry.rpc.session import Session
 from registry.runtime.listener import Listener

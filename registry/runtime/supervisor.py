@@ -23,7 +23,7 @@ from registry.errors import StorageError, Unavailable
 from registry.runtime.backoff import Backoff
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import main_cause
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.tasks")
 

@@ -1,8 +1,8 @@
 """A server: holds a copy of the cluster's state, and answers reads and writes of it.
 
 All servers apply the same replicated log (`consensus`), so their states stay equal. One server is
-the leader. It turns commands into log entries (`writing`), and answers the reads that must be
-current (`reading`). The other servers forward such requests to it (`routing`).
+the leader. It turns commands into log entries (`writes`), and answers the reads that must be
+current (`reads`). The other servers forward such requests to it (`routing`).
 
 The leader also runs background tasks (`leader`): it adds and removes servers (`cluster`), ends
 expired sessions (`expiry`) and lock delays (`lock_delays`), and deletes old tombstones. It hands

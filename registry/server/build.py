@@ -32,16 +32,16 @@ from registry.membership.addresses import format_address
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.parts import LocalNode
-from registry.rpc.foreign import ForeignProtocol
+from registry.rpc.other_protocols import ForeignProtocol
 from registry.runtime.supervisor import supervise
 from registry.server.acl.authorizer import Authorizer, GrantSource
 from registry.server.acl.calls import CheckedCalls
-from registry.server.acl.mixed import AclModeCheck
+from registry.server.acl.disabled import UncheckedCalls
+from registry.server.acl.mixed_cluster import AclModeCheck
 from registry.server.acl.secondary import SecondaryAcl
 from registry.server.acl.server_tokens import ServerTokens
 from registry.server.acl.settings import AclSettings
 from registry.server.acl.stored_grants import StoredGrants
-from registry.server.acl.unchecked import UncheckedCalls
 from registry.server.catalog_completeness import CatalogCompleteness
 from registry.server.change_feed import ChangeFeed
 from registry.server.clocks import LeaderClock
@@ -58,8 +58,8 @@ from registry.server.cluster.readiness import ReadinessProbe
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.rejoin import Rejoin
 from registry.server.cluster.resync import await_resync
-from registry.server.cluster.rivals import Rivals
-from registry.server.cluster.sides import is_of_other_side
+from registry.server.cluster.split_brain import Rivals
+from registry.server.cluster.split_brain_sides import is_of_other_side
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
 from registry.server.digests.local import LocalDigests
@@ -70,14 +70,14 @@ from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.lock_delays import LockDelays
 from registry.server.migration import Migrations
-from registry.server.peers.forwarding import Forwarding
+from registry.server.peers.forwarder import Forwarding
 from registry.server.peers.members import Members
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
-from registry.server.reading.cache_validator import CacheValidator
-from registry.server.reading.query_cache import QueryCache
-from registry.server.reading.reads import Reads
-from registry.server.reading.secondary import SecondaryReads
+from registry.server.reads.cache_validator import CacheValidator
+from registry.server.reads.query_cache import QueryCache
+from registry.server.reads.read_runner import Reads
+from registry.server.reads.secondary import SecondaryReads
 from registry.server.restore_space import RestoreSpace
 from registry.server.restores import drop_abandoned
 from registry.server.routing import (
@@ -93,23 +93,23 @@ from registry.server.rpc_handlers import (
     DatacenterHandlers,
 )
 from registry.server.secrets.census import StateCensus
+from registry.server.secrets.decryption_checks import KeyTrials
 from registry.server.secrets.keeper import SecretKeeper
-from registry.server.secrets.trials import KeyTrials
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
-from registry.server.writing.authorization import Authorization, pass_without_token
-from registry.server.writing.levels import FeatureLevels
-from registry.server.writing.pipeline import WritePipeline, write_steps
-from registry.server.writing.proposals import Proposer
-from registry.server.writing.steps import WriteStep
+from registry.server.writes.authorization import Authorization, pass_without_token
+from registry.server.writes.levels import FeatureLevels
+from registry.server.writes.pipeline import WritePipeline, write_steps
+from registry.server.writes.proposals import Proposer
+from registry.server.writes.steps import WriteStep
 from registry.state.base import Command
 from registry.state.catalog.records import get_node_by_id
 from registry.state.cluster import cluster_identity
 from registry.state.freeze import FREEZE_TOPIC
 from registry.state.machine import StateMachine
 from registry.state.operator import AutopilotSettings, GetAutopilot, effective_settings
-from registry.state.recent import LEADERSHIP
+from registry.state.recent_changes import LEADERSHIP
 from registry.state.topics import ALL
 from registry.storage.store import Store
 

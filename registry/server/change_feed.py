@@ -26,7 +26,7 @@ from registry.hooks.watches import ChangeKind
 from registry.runtime.backoff import Backoff
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.wall_clock import now_ms
-from registry.server.writing.validation import public_origin
+from registry.server.writes.validation import public_origin
 from registry.state.base import WriteCommand
 from registry.state.catalog.records import CHECKS, NODES, SERVICES
 from registry.state.changes import FOLLOWED, LAST, ChangedRow, ChangeJournal, Cursor, RowPosition

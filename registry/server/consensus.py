@@ -12,7 +12,7 @@ from registry.raft.membership import ConfigChange, Seal
 from registry.raft.messages import AnyMessage, Configuration, Entry, Era, LogPosition
 from registry.raft.ready import RoleChange
 from registry.raft.shell.reports import EngineHealth, FollowerView, LogStatus
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 
 class Consensus(Protocol):

@@ -26,8 +26,8 @@ from typing import Any
 from registry.errors import RegistryError
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import Consensus
-from registry.server.writing.proposals import Proposer
-from registry.server.writing.steps import Proceed, Write
+from registry.server.writes.proposals import Proposer
+from registry.server.writes.steps import Proceed, Write
 from registry.state.base import Command, Refused
 from registry.state.locks import RELEASED_MAX, held_keys
 from registry.state.machine import StateMachine
@@ -40,8 +40,8 @@ from registry.state.sessions import (
     find_session,
 )
 from registry.state.topics import ALL, Topic
-from registry.values.reporting.recorder import Recorder, timed
 from registry.values.session import Session
+from registry.values.telemetry.recorder import Recorder, timed
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.server.expiry")

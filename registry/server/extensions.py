@@ -18,8 +18,8 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.server.peers.peers import Peers
     from registry.server.secrets.keeper import SecretKeeper
     from registry.server.settings import ServerSettings
-    from registry.server.writing.steps import WriteStep
-    from registry.values.reporting.recorder import Recorder
+    from registry.server.writes.steps import WriteStep
+    from registry.values.telemetry.recorder import Recorder
 
 
 class ServerParts(msgspec.Struct, frozen=True, kw_only=True):

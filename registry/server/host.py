@@ -12,7 +12,7 @@ from registry.calls.credentials import KeysCall
 from registry.errors import NotLeader, RegistryError, StorageError
 from registry.hooks import ChangeSink, ExternalLog, KvValidator, LeaderTask, LoginType, RolloutJudge
 from registry.raft.messages import Configuration
-from registry.rpc.foreign import ForeignProtocol
+from registry.rpc.other_protocols import ForeignProtocol
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.change_feed import RowView
 from registry.server.datacenters import DatacenterClients, WanPool
@@ -20,7 +20,7 @@ from registry.server.peers.members import MemberPool
 from registry.state.base import ReadOptions, Refused, WriteCommand
 from registry.state.machine import StateMachine
 from registry.values.encryption.gossip_keys import PoolKeys
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 
 #: Applies the rate limits, and raises `RateLimited`. The arguments are a request, its consistency
 #: mode and whether this server leads.

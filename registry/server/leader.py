@@ -30,7 +30,7 @@ from registry.runtime.wall_clock import now_ms
 from registry.server.clocks import LeaderClock
 from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState, ServerPlugins, try_write
-from registry.server.writing.levels import FeatureLevels
+from registry.server.writes.levels import FeatureLevels
 from registry.state.base import Refused, WriteCommand
 from registry.state.cluster import CreateIdentity, cluster_identity
 from registry.state.freeze import FREEZE_TOPIC
@@ -40,7 +40,7 @@ from registry.state.lock_commands import KvRelease
 from registry.state.locks import RELEASES_TOPIC, is_release_due
 from registry.state.machine import StateMachine
 from registry.state.topics import ALL
-from registry.values.reporting.recorder import Recorder, timed
+from registry.values.telemetry.recorder import Recorder, timed
 
 logger = logging.getLogger("registry.server.leader")
 

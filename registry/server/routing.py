@@ -1,7 +1,7 @@
 """Decides which server handles a write, a read or a call: this one if it may, else the leader.
 
-`registry.server.writing` and `registry.server.acl` have the checks on the server that handles
-the request, and `registry.server.peers.forwarding` the way to the leader.
+`registry.server.writes` and `registry.server.acl` have the checks on the server that handles
+the request, and `registry.server.peers.forwarder` the way to the leader.
 """
 
 import asyncio
@@ -18,8 +18,8 @@ from registry.calls.dumps import DumpCall, StaleDumpCall
 from registry.calls.state import CommandCall, QueryCall
 from registry.errors import NoLeader, NotLeader, OutcomeUnknown, ServersFrozen, TokenNotFound
 from registry.server.consensus import Consensus
-from registry.server.peers.forwarding import TEMPORARY_REFUSALS, Forwarding
-from registry.server.writing.pipeline import WritePipeline
+from registry.server.peers.forwarder import TEMPORARY_REFUSALS, Forwarding
+from registry.server.writes.pipeline import WritePipeline
 from registry.state.base import (
     Command,
     Query,

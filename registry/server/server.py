@@ -1,7 +1,7 @@
 """A server: the replicated state machine behind Raft, as the backend of the agent facade.
 
-A write takes these steps: `routing` brings it to the leader, `writing` checks, stamps and encodes
-it, and consensus syncs, commits and applies it. `reading.reads` describes reads.
+A write takes these steps: `routing` brings it to the leader, `writes` checks, stamps and encodes
+it, and consensus syncs, commits and applies it. `reads.read_runner` describes reads.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -17,7 +17,7 @@ from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
 from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.reconcile import Reconciler
-from registry.server.cluster.rivals import Rivals
+from registry.server.cluster.split_brain import Rivals
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
@@ -28,13 +28,13 @@ from registry.server.peers.members import (
 )
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
-from registry.server.reading.cache_validator import CacheValidator
-from registry.server.reading.reads import Reads
+from registry.server.reads.cache_validator import CacheValidator
+from registry.server.reads.read_runner import Reads
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
-from registry.server.secrets.trials import KeyTrials
+from registry.server.secrets.decryption_checks import KeyTrials
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
-from registry.server.writing.proposals import Proposer
+from registry.server.writes.proposals import Proposer
 from registry.state.machine import StateMachine
 from registry.values.members import Member
 

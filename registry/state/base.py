@@ -21,7 +21,7 @@ from typing import (
 
 import msgspec
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.enums import EventAction, ReadMode, RefusalKind, Resource, TimelineKind
 from registry.state.acl.declarations import unfiltered, validate_declared
@@ -274,7 +274,7 @@ class NeededStep(NamedTuple):
     """Declares that the leader must let a feature process `commands` before it proposes them.
 
     State modules are loaded even for a disabled feature. So a leader without the feature knows that
-    this step is missing, and refuses the commands (`registry.server.writing.pipeline`).
+    this step is missing, and refuses the commands (`registry.server.writes.pipeline`).
     """
 
     name: str  # the name of the processing step

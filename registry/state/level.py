@@ -4,7 +4,7 @@ A command in the log must keep its meaning; otherwise servers of different versi
 states. So each new command, query, call and field declares the level that introduced it
 (`registry.values.fields.levels`), and each server announces the level of its version. The leader
 proposes a command only if the state and all servers have the level that it needs
-(`registry.server.writing.levels`). An agent sends a request only to a server that has its level
+(`registry.server.writes.levels`). An agent sends a request only to a server that has its level
 (`registry.calls.base.Call.need`).
 
 The state has a level too, and holds nothing above it. A new cluster begins at the highest level

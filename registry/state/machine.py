@@ -55,7 +55,7 @@ from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
 from registry.state.indexes import APPLIED, last_indexes
-from registry.state.recent import LEADERSHIP, RecentChanges
+from registry.state.recent_changes import LEADERSHIP, RecentChanges
 from registry.state.schema import Schema, declared_in
 from registry.state.subjects import note_subjects
 from registry.state.tables import UnfinishedRows
@@ -63,7 +63,7 @@ from registry.state.topics import ALL, Topic, TopicHub
 from registry.storage.keys import META, STATE, decode_u64, encode_u64
 from registry.storage.store import Batch, Reader, Snapshot, Staged, Store
 from registry.storage.throttled import ThrottledReader
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 #: The tables, commands and queries: those of the core, and those that features have added.
 SCHEMA: Final = Schema(

@@ -5,7 +5,7 @@ from typing import Protocol, override
 from registry.acl.permissions import Permissions
 from registry.state.acl.declarations import validate_declared
 from registry.state.base import Query
-from registry.state.recent import RecentChanges
+from registry.state.recent_changes import RecentChanges
 from registry.state.topics import TopicHub
 from registry.storage.store import Reader
 

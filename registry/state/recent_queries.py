@@ -1,4 +1,4 @@
-"""The query about recent changes, which `registry.state.recent` remembers."""
+"""The query about recent changes, which `registry.state.recent_changes` remembers."""
 
 from collections.abc import Callable
 from functools import cache, partial
@@ -25,7 +25,13 @@ from registry.state.catalog.records import (
 )
 from registry.state.locks import LOCKS_TOPIC
 from registry.state.memory_query import MemoryQuery, StateMemory
-from registry.state.recent import KEY_ROWS_MAX, LEADERSHIP, TOPIC_KINDS, Followed, RecentKind
+from registry.state.recent_changes import (
+    KEY_ROWS_MAX,
+    LEADERSHIP,
+    TOPIC_KINDS,
+    Followed,
+    RecentKind,
+)
 from registry.state.topics import Topic, kv_prefix_topic, kv_topic, table_topic
 from registry.storage.store import Reader
 from registry.values.sizes import limits

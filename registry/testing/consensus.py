@@ -25,14 +25,14 @@ from registry.errors import Rejected, UnknownMethod
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, RoleChange
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
-from registry.server.digests.verdicts import Comparison
-from registry.server.reading.reads import Reads
-from registry.server.skipping import log_failure
+from registry.server.digests.results import Comparison
+from registry.server.reads.read_runner import Reads
+from registry.server.skipped_entries import log_failure
 from registry.state.backup.dump import StateDump
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 
 class AlwaysLeader:

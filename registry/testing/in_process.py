@@ -23,7 +23,7 @@ from registry.agent.node import AgentNode
 from registry.agent.process.logs import LogTap
 from registry.agent.process.startup import AgentStartup, prepare
 from registry.config.flags import parse_agent_flags
-from registry.config.loading import plugin_selection, preview_plugin_settings
+from registry.config.loader import plugin_selection, preview_plugin_settings
 from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection

@@ -12,5 +12,5 @@ The modules at this level hold the records; start with `catalog`. The folders ho
 - `health`: conclusions from checks.
 - `encryption`: descriptions of certificates and gossip keys.
 - `wire`: conventions between agents.
-- `reporting`: events and measurements.
+- `telemetry`: events and measurements.
 """

@@ -24,7 +24,7 @@ from registry.membership.serf import messages
 from registry.membership.shell.streams import SHORT_BYTES, read_message
 from registry.membership.swim import packets, wire
 from registry.membership.swim.crypto import Keyring
-from registry.membership.swim.stream_reading import read_stream
+from registry.membership.swim.stream_reader import read_stream
 from registry.values.coordinates import Coordinate
 from support.gossip.compression import compress
 

@@ -14,7 +14,7 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.state.catalog.health import ServiceHealth
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 
 _VIEW_BYTES_MAX = 128 << 20
 

@@ -37,7 +37,7 @@ from registry.rpc.stream import Hello
 from registry.server.peers.raft_transport import encode_message
 from registry.testing.agent_cluster import AgentCluster, Host, loopback_address, rpc_address
 from registry.testing.process import AgentProcess, wait_until
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.log_engines.chosen_engine import ClusterOnChosenEngine, chosen_arguments
 from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from

@@ -41,7 +41,7 @@ from registry.membership.shell.pool import GossipPool
 from registry.membership.shell.sockets import PacketInbox
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import PLAIN_REFUSED, GossipEnvelope
-from registry.membership.swim.stream_reading import read_stream
+from registry.membership.swim.stream_reader import read_stream
 from registry.membership.swim.wire import (
     ErrorReply,
     MessageType,
@@ -55,7 +55,7 @@ from registry.runtime.tasks import task_group
 from registry.testing.ports import free_ports
 from registry.values.encryption.gossip_keys import KeyOperation
 from registry.values.members import MemberStatus
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.gossip.gossip_profiles import CONSUL_DEV
 from support.platforms.linux import needs_loopback_addresses
 from support.timing.waiting import until

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.views.stored import token_digest
+from registry.agent.views.views_file import token_digest
 from registry.client import AgentUnreachable
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import wait_until

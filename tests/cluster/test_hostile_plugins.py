@@ -34,13 +34,7 @@ from registry.hooks import (
     WatchHandler,
     hookimpl,
 )
-from registry.plugins import (
-    configured,
-    definition_sources,
-    isolation,
-    lifecycle,
-    loaded,
-)
+from registry.plugins import configured, definition_sources, isolation, lifecycle, loader
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.runs.campaign import assert_in_time
 from support.timing.waiting import until
@@ -212,7 +206,7 @@ def short_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         (isolation, ("DELIVERY_LIMIT_S", "TRANSFORM_LIMIT_S", "VALIDATE_LIMIT_S")),
         (isolation, ("HANDLER_LIMIT_S", "PANEL_LIMIT_S")),
         (lifecycle, ("START_LIMIT_S", "CHANGED_LIMIT_S", "STOP_LIMIT_S")),
-        (loaded, ("CLOSE_LIMIT_S",)),
+        (loader, ("CLOSE_LIMIT_S",)),
     ):
         for name in names:
             monkeypatch.setattr(module, name, 0.2)

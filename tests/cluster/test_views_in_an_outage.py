@@ -15,7 +15,7 @@ import dns.rcode
 import dns.reversename
 import pytest
 
-from registry.agent.views.stored import token_digest
+from registry.agent.views.views_file import token_digest
 from registry.client import AgentUnreachable, ApiError, Client, Response, Settings
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until

@@ -34,7 +34,7 @@ from registry.errors import Corrupt
 from registry.raft.messages import SnapshotMeta
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.snapshots import FileSnapshots, write_snapshot
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.rocks import RocksStore
 from registry.testing.agent_cluster import loopback_address

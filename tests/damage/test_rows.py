@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from registry.errors import DamagedStore
-from registry.server import damage
+from registry.server import corruption
 from registry.state.cluster import IDENTITY_KEY
 from registry.state.indexes import INDEXES_KEY
 from registry.state.kv import ENTRIES, KvSet
@@ -53,15 +53,15 @@ def test_only_a_damaged_row_is_reported_as_damage(key: bytes) -> None:
     batch = Batch()
     replica.apply(KvSet(key=b"a"))
     store = replica.machine._store
-    assert damage.diagnose(CUT, store) is CUT
+    assert corruption.diagnose(CUT, store) is CUT
     batch.put(key, b"\x81")
     store.write(batch)
-    assert isinstance(damage.diagnose(CUT, store), DamagedStore)
-    assert damage.diagnose(bug := KeyError(), store) is bug
+    assert isinstance(corruption.diagnose(CUT, store), DamagedStore)
+    assert corruption.diagnose(bug := KeyError(), store) is bug
 
 
 def test_the_search_in_a_large_state_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(damage, "SEARCH_S", -1.0)
+    monkeypatch.setattr(corruption, "SEARCH_S", -1.0)
     replica = Replica()
     replica.apply(KvSet(key=b"a"))
-    assert "probably a row" in str(damage.diagnose(CUT, replica.machine.reader))
+    assert "probably a row" in str(corruption.diagnose(CUT, replica.machine.reader))

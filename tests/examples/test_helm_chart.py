@@ -23,7 +23,7 @@ from cryptography import x509
 
 from registry.cli.container import command_line
 from registry.config.flags import parse_agent_flags
-from registry.config.loading import examine_flags
+from registry.config.loader import examine_flags
 from registry.config.protections import Protections, lost_protections
 from registry.testing.in_process import agent_in_process
 from support.log_engines.chosen_engine import shared_engine

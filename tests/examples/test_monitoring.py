@@ -18,7 +18,7 @@ from registry.hooks import LeaderTask, LogEngine, hookimpl
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from registry.testing.memory_engine import LogInMemory
 from registry.testing.process import free_ports
-from registry.values.reporting.metric_specs import MetricSpec
+from registry.values.telemetry.metric_specs import MetricSpec
 from support.access.authorities import VERIFY, FileAuthority
 from support.access.guarded import ACL, AS_ROOT, Guarded
 from support.platforms.client_packages import need

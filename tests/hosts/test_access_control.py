@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from registry.config.merging import merged
+from registry.config.merge import merged
 from support.access.issuer import Issuer
 from support.hosts.installation import Installation
 from support.hosts.lab import Host

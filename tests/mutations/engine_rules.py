@@ -6,12 +6,12 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.shell.engine.calls import EngineCalls
 from registry.raft.shell.engine.history.comparison import Comparison
-from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.engine_generation import Generations
 from registry.raft.shell.engine.history.recovery import History
 from registry.raft.shell.engine.liveness.contacts import standing
 from registry.raft.shell.engine.ownership.bindings import mismatch
-from registry.raft.shell.engine.ownership.founding import Founding
-from registry.raft.shell.engine.snapshots.trimming import Trimming
+from registry.raft.shell.engine.ownership.bootstrap import Founding
+from registry.raft.shell.engine.snapshots.compaction import Trimming
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.reports import EngineHealth
 from registry.testing.memory_engine import LogInMemory

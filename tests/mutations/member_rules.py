@@ -11,7 +11,7 @@ from registry.server.peers.addresses import AddressBook
 from registry.server.peers.members import validate_level
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.raft_transport import RpcTransport
-from registry.server.writing.levels import FeatureLevels
+from registry.server.writes.levels import FeatureLevels
 from registry.values.fields.levels import need_of
 
 MEMBER_RULES = {

@@ -1,12 +1,12 @@
 """Rules of the replicated state, of reads, and of the leader's tasks."""
 
 from mutations.rule import Rule, Seed
-from registry.server.digests import verdicts
+from registry.server.digests import results
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
 from registry.server.lock_delays import LockDelays
-from registry.server.peers.forwarding import Forwarding
-from registry.server.reading.reads import Reads, is_fresh_enough
+from registry.server.peers.forwarder import Forwarding
+from registry.server.reads.read_runner import Reads, is_fresh_enough
 from registry.state import kv, lock_commands, sessions
 from registry.state.catalog.commands import set_check
 from registry.state.catalog.lookup import instance_topics
@@ -43,7 +43,7 @@ STATE_RULES = {
     ),
     "digest-minority": Rule(
         "servers with the same fault find each other equal, and their difference is forgotten",
-        [(verdicts.judge, "elif len(digests) >= needed:", "elif digests:")],
+        [(results.judge, "elif len(digests) >= needed:", "elif digests:")],
         "server/test_digests.py::test_the_verdicts",
     ),
     "node-gone": Rule(
@@ -169,7 +169,7 @@ STATE_RULES = {
     "read-lease": Rule(
         "a leader without a lease answers reads, also from its response cache",
         [(Reads._is_current, "self._consensus.try_lease_read()", "self._consensus.is_leader")],
-        "server/reading/test_admission.py::test_reads_and_the_cache_follow_the_same_rules",
+        "server/reads/test_admission.py::test_reads_and_the_cache_follow_the_same_rules",
     ),
     "first-contact": Rule(
         "a server that never heard a leader answers stale reads",

@@ -3,12 +3,12 @@
 from typing import Any
 
 from mutations.rule import Rule
-from registry.server.writing.missing import refusing_steps
-from registry.server.writing.pipeline import write_steps
-from registry.server.writing.retries import _retry
-from registry.server.writing.validation import Validation
+from registry.server.writes.disabled_features import refusing_steps
+from registry.server.writes.pipeline import write_steps
+from registry.server.writes.retries import _retry
+from registry.server.writes.validation import Validation
 
-_ORDER = "server/writing/test_order.py::"
+_ORDER = "server/writes/test_order.py::"
 _VALIDATE = 'WriteStep("validate", (KeyCommand,), validation.run),'
 _RENEW = 'WriteStep("renew in memory"'
 

@@ -41,7 +41,7 @@ KEEPING = """
 from unittest.mock import patch
 from registry.features.elections import endpoints
 from registry.features.elections.state import CountElection, GetElections
-from registry.server.reading.reads import Reads
+from registry.server.reads.read_runner import Reads
 from support.agents.servers import client_of
 from support.timing.waiting import until
 

@@ -11,7 +11,7 @@ import pytest
 from registry.agent.snapshot_file import write_archive
 from registry.client import ApiError, Client, Settings
 from registry.config.flags import AgentFlags
-from registry.config.loading import load_flags
+from registry.config.loader import load_flags
 from registry.runtime.background import in_background
 from registry.state.backup.dump import StateDump
 from registry.testing.agent_cluster import loopback_address

@@ -32,10 +32,10 @@ from registry.features.timeline import storage as timeline
 from registry.runtime.background import Throttle, Unthrottled
 from registry.server import long_reads
 from registry.server.acl.authorizer import Authorizer
-from registry.server.reading import list_cache, paged_cache
-from registry.server.reading.reads import Reads
+from registry.server.reads import list_cache, paged_cache
+from registry.server.reads.read_runner import Reads
 from registry.server.secrets.keeper import SecretKeeper, SecretSettings
-from registry.state import recent
+from registry.state import recent_changes
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.acl.grants import Grant, RuleText, permissions_of
 from registry.state.backup.dump import STATE_STOP
@@ -45,7 +45,7 @@ from registry.state.catalog.permissions import may_read_node
 from registry.state.catalog.records import NODES, node_topic
 from registry.state.machine import SCHEMA
 from registry.state.memory_query import MemoryQuery
-from registry.state.recent import Followed
+from registry.state.recent_changes import Followed
 from registry.state.schema import declared_in
 from registry.state.tables import Table
 from registry.state.topics import Topic
@@ -231,8 +231,8 @@ LIMITS = (
     (overview, "KEYS_NAMED_MAX", 40),
     (paged_cache, "BYTES_MAX", 4096),
     (paged_cache, "PAGE_BYTES", 2048),
-    (recent, "ROWS_MAX", 40),
-    (recent, "KEY_ROWS_MAX", 40),
+    (recent_changes, "ROWS_MAX", 40),
+    (recent_changes, "KEY_ROWS_MAX", 40),
     (rocks, "_RUN_PAIRS_MAX", 8),
     (timeline, "GROUP_RARE_MAX", 20),
 )

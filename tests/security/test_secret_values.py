@@ -21,7 +21,7 @@ from registry.hooks import (
     hookimpl,
 )
 from registry.server.secrets.encryption import Encryptor
-from registry.server.writing import reencryption
+from registry.server.writes import reencryption
 from registry.state.machine import SCHEMA
 from registry.state.secret_rows import SecretsQuery
 from registry.testing.agent_thread import agent_thread

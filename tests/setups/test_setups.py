@@ -16,7 +16,7 @@ import httpx
 import psutil
 import pytest
 
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.testing.agent_thread import AgentThread, agent_thread
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until

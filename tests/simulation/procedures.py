@@ -92,7 +92,7 @@ def run_procedures(cluster: Cluster, steps: Sequence[str]) -> None:
         TemporaryDirectory(prefix="registry-procedures-") as root,
         patch("os.fsync", lambda descriptor: None),
         patch("shutil.disk_usage", lambda path: SimpleNamespace(used=0, free=1 << 40)),
-        patch("registry.agent.reloading.edits", _no_edits),
+        patch("registry.agent.reloader.edits", _no_edits),
         patch("registry.plugins.discovery.entry_points", cache(entry_points)),
         patch.object(PluginThreads, "loop", lambda _: current_process()),
         patch.object(PluginThreads, "submit", lambda *call, pool: run_now(*call)),

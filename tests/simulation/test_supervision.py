@@ -160,7 +160,7 @@ async def watches_sinks_and_statsd_resume(cluster: Cluster) -> None:
         "server.change_feed.run",
         "server.change_feed.lead",
         "agent.telemetry.statsd.run",
-        "agent.telemetry.reporting.report",
+        "agent.telemetry.metric_tasks.report",
     ):
         tasks.fail_once(name)
         await cluster.put(f"/v1/kv/watched/{name}", "")

@@ -6,12 +6,12 @@ mypy fails on an unused comment, so a result that becomes `Any` fails here.
 
 from typing import assert_type
 
-from registry.agent import reading
+from registry.agent import reads
 from registry.agent.api.actor import Actor
 from registry.agent.caller import Caller
 from registry.api_objects.operator import VerdictObject
 from registry.calls.self_checks import AllFindingsCall
-from registry.cli.on_call import reading as on_call
+from registry.cli.on_call import reader as on_call
 from registry.cli.on_call.out_of_service import read_drains
 from registry.cli.release.outcomes import Follower
 from registry.cli.responses import decode
@@ -79,8 +79,8 @@ class WrongCommand(Command[int], frozen=True):
 
 async def reads_keep_the_type(caller: Caller, query: KvGet, options: ReadOptions) -> None:
     assert_type((await caller.read(query, options)).value, KvEntry | None)
-    assert_type((await reading.read(caller, query, options)).value, KvEntry | None)
-    assert_type((await reading.read_cached(caller, query, options)).result.value, KvEntry | None)
+    assert_type((await reads.read(caller, query, options)).value, KvEntry | None)
+    assert_type((await reads.read_cached(caller, query, options)).result.value, KvEntry | None)
     assert_type((await caller.views.open(query, "")).result.value, KvEntry | None)
 
 
@@ -88,7 +88,7 @@ async def forgotten_token(request: ApiRequest, query: KvGet, command: SessionCre
     agent = request.agent
     await agent.write(command)  # type: ignore[attr-defined]
     await agent.permissions()  # type: ignore[attr-defined]
-    await reading.read(agent, query, request.options)  # type: ignore[arg-type]
+    await reads.read(agent, query, request.options)  # type: ignore[arg-type]
     await agent.servers.backend.read(query, request.options)  # type: ignore[call-arg]
     await agent.servers.backend.write(command)  # type: ignore[call-arg]
     await agent.servers.backend.ask(AllFindingsCall())  # type: ignore[call-arg]

@@ -31,7 +31,7 @@ from registry.client import (
     key_path,
 )
 from registry.errors import ConfigError, RemoteProtocolError
-from registry.testing.serving import make_facade, serving
+from registry.testing.api_server import make_facade, serving
 
 
 class Echo(BaseHTTPRequestHandler):

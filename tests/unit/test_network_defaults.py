@@ -15,8 +15,8 @@ from registry_agent_client import Registry, environment
 from registry_cloud_join import k8s
 from registry_etcd.member import read_quota_bytes
 from registry_etcd.settings import Settings as EtcdSettings
-from registry_kubernetes import watching
-from registry_prometheus_judge.judging import judge
+from registry_kubernetes import watcher
+from registry_prometheus_judge.comparison import judge
 from registry_prometheus_judge.settings import Metric
 from registry_prometheus_judge.settings import Settings as JudgeSettings
 from registry_vault.settings import FollowedPath
@@ -29,7 +29,7 @@ from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.agent.outbound.http_client import Response, make_request, send
 from registry.agent.outbound.output import OutputTail
 from registry.client import AgentUnreachable, Client, Settings
-from registry.features.jwt.fetching import fetch
+from registry.features.jwt.issuer_requests import fetch
 from registry.hooks import RolloutInstance, RolloutStep
 from registry.plugin_api import set_peer_rules
 from registry.runtime.event_loop import KeepaliveLoop
@@ -95,7 +95,7 @@ def write_kubeconfig(url: str, ca_file: str) -> str:
 
 
 async def kubernetes_sync(url: str, ca_file: str) -> None:
-    async with watching.connect(write_kubeconfig(url, ca_file)) as client:
+    async with watcher.connect(write_kubeconfig(url, ca_file)) as client:
         await client.get(Service, "a")
 
 

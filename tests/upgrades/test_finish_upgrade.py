@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from registry import __version__
-from registry.agent.self_checks.trial_start import run_trial
+from registry.agent.self_checks.dry_run_start import run_trial
 from registry.app.validation import validate_paths
 from registry.hooks import hookimpl
 from registry.state.level import FEATURE_LEVEL

@@ -13,7 +13,7 @@ import pytest
 
 from registry.client import ApiError, Client
 from registry.errors import NoLeader
-from registry.server.writing.levels import FeatureLevels
+from registry.server.writes.levels import FeatureLevels
 from registry.state.backup.dump import STATE_STOP
 from registry.state.backup.rows import RowReader
 from registry.state.cluster import CreateIdentity

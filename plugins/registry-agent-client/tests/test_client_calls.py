@@ -23,7 +23,7 @@ from registry_agent_client import (
     locks,
 )
 
-from registry.cli.holders import LockHolder
+from registry.cli.locks import LockHolder
 from registry.client import Client
 from registry.testing.agent_thread import agent_thread
 from registry.testing.process import wait_until

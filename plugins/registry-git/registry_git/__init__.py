@@ -1,6 +1,6 @@
 """Releases each new commit of a git branch to the config server.
 
-Start with `following.py`, the leader's task. `git.py` fetches a commit, and `webhook.py` lets the
+Start with `follower.py`, the leader's task. `git.py` fetches a commit, and `webhook.py` lets the
 git host announce a push. The plugin itself may release nothing: each repository has a token.
 """
 

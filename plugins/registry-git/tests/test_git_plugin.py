@@ -20,7 +20,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import registry_git
-from registry_git import following, git
+from registry_git import follower, git
 from registry_git.settings import Repository, Settings
 
 from registry.testing.ports import free_ports
@@ -39,7 +39,7 @@ ON_ANNOUNCEMENT = {"interval_s": 3600, "webhook_secret": "hook"}
 
 @pytest.fixture
 def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[GitHost]:
-    monkeypatch.setattr(following, "PAUSE_S", 0.01)
+    monkeypatch.setattr(follower, "PAUSE_S", 0.01)
     with git_host(tmp_path / "git") as running:
         yield running
 

@@ -1,6 +1,6 @@
 """Mirrors the Services of Kubernetes into the catalog, with readiness as health.
 
-On the leader, `watching` follows the API, `instances` derives what the catalog should have, and
+On the leader, `watcher` follows the API, `instances` derives what the catalog should have, and
 `mirror` writes the differences.
 """
 

@@ -18,7 +18,7 @@ import httpx
 import pytest
 import registry_kubernetes
 import yaml
-from registry_kubernetes import mirror, watching
+from registry_kubernetes import mirror, watcher
 
 from registry.cli.main import main
 from registry.features.kubernetes import login
@@ -68,7 +68,7 @@ def pod_token(kube: KubeApiServer, tmp_path: Path, monkeypatch: pytest.MonkeyPat
     (tmp_path / "token").write_text("expired")
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", kube.url.rpartition(":")[2])
-    monkeypatch.setattr(watching, "SERVICE_ACCOUNT", tmp_path)
+    monkeypatch.setattr(watcher, "SERVICE_ACCOUNT", tmp_path)
     monkeypatch.setattr(login, "SERVICE_ACCOUNT", tmp_path)
     return tmp_path / "token"
 
@@ -403,8 +403,8 @@ def test_a_watch_is_renewed_and_a_version_that_is_gone_causes_a_list(
     shop.set_slice("a", {"10.0.0.1": True})
     shop.set_slice("b", {"10.0.0.2": True})
     calls: list[str] = []
-    real_list = watching.Watcher._list
-    real_watch = watching.Watcher._watch
+    real_list = watcher.Watcher._list
+    real_watch = watcher.Watcher._watch
 
     async def list_(self: Any, client: Any) -> str:
         version = await real_list(self, client)
@@ -419,11 +419,11 @@ def test_a_watch_is_renewed_and_a_version_that_is_gone_causes_a_list(
         if self._kind.__name__ != "EndpointSlice":
             return await real_watch(self, client, version)
         calls.append("watch")
-        monkeypatch.setattr(watching, "WATCH_S", 0.01 if len(calls) == 4 else 30)
+        monkeypatch.setattr(watcher, "WATCH_S", 0.01 if len(calls) == 4 else 30)
         return await real_watch(self, client, version)
 
-    monkeypatch.setattr(watching.Watcher, "_list", list_)
-    monkeypatch.setattr(watching.Watcher, "_watch", watch)
+    monkeypatch.setattr(watcher.Watcher, "_list", list_)
+    monkeypatch.setattr(watcher.Watcher, "_watch", watch)
     agent.configure(namespaces=[shop.name], kubeconfig=str(kubeconfig))
     expect(lambda: calls[:5], ["list", "watch", "list", "watch", "watch"])
     shop.set_slice("a", {"10.0.0.1": False})
@@ -513,7 +513,7 @@ def test_many_endpoints_cost_one_write_each(
     writes: list[Any],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watching, "PAGE_SIZE", 2)
+    monkeypatch.setattr(watcher, "PAGE_SIZE", 2)
     shop = Namespace(kube)
     count = size(5, 100)
     slices = [{f"10.1.{n}.{m}": True for m in range(100)} for n in range(count)]

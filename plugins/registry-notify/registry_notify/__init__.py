@@ -1,7 +1,7 @@
 """Tells a chat when a service is down or back, or a release needs attention.
 
-The leader runs two tasks, which share only the plugin's store. `following` reads the timeline and
-puts messages into an outbox, and `sending` delivers them. `outages` finds what is down now, and
+The leader runs two tasks, which share only the plugin's store. `follower` reads the timeline and
+puts messages into an outbox, and `sender` delivers them. `outages` finds what is down now, and
 `incidents` decides when that is worth a message.
 """
 

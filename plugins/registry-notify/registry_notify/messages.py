@@ -16,7 +16,7 @@ from registry.plugin_api import Entry, ReleaseDetails, TimelineEntry
 from .outages import Outage
 from .settings import Settings
 
-#: The keys in the plugin's store: `following` writes the `State`, and `sending` writes the number
+#: The keys in the plugin's store: `follower` writes the `State`, and `sender` writes the number
 #: of the last delivered message.
 STATE_KEY, SENT_KEY = "state", "sent"
 

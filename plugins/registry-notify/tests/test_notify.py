@@ -18,7 +18,8 @@ import registry_git
 import registry_notify
 import registry_vault
 import requests
-from registry_notify import following, sending
+from registry_notify import follower
+from registry_notify import sender as sender_module
 from registry_notify.backlog import REFUSALS_MAX, Backlog
 from registry_notify.messages import Message
 from registry_notify.responses import recording
@@ -84,8 +85,8 @@ class Chat:
 def chat(monkeypatch: pytest.MonkeyPatch) -> Iterator[Chat]:
     monkeypatch.setattr(supervisor, "PAUSE_S_FIRST", 0.02)
     monkeypatch.setattr(supervisor, "PAUSE_S_MAX", 0.1)
-    monkeypatch.setattr(sending, "RETRY", Backoff(0.02, 0.1))
-    monkeypatch.setattr(following, "PAUSE_S_MAX", 0.01)
+    monkeypatch.setattr(sender_module, "RETRY", Backoff(0.02, 0.1))
+    monkeypatch.setattr(follower, "PAUSE_S_MAX", 0.01)
     with Stub() as stub:
         yield Chat(stub)
 
@@ -366,7 +367,7 @@ async def test_a_message_names_the_overrides_that_went_back(chat: Chat, agent: G
 async def test_a_receiver_that_is_down_gets_a_bounded_backlog(
     chat: Chat, agent: Guarded, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(following, "OUTBOX_MAX", 2)
+    monkeypatch.setattr(follower, "OUTBOX_MAX", 2)
     caplog.set_level(logging.DEBUG, "registry")
     chat.status = 503
     for service in "abc":
@@ -460,7 +461,7 @@ def test_only_the_responses_of_apprise_are_recorded(chat: Chat, scheme: str) -> 
 def test_retry_after_is_seconds_or_a_date_and_has_a_limit() -> None:
     future, past = "Fri, 01 Jan 2999 00:00:00 GMT", "Sun, 06 Nov 1994 08:49:37 GMT"
     pauses_s = {"30": 30, "inf": 3600, future: 3600, past: 0, "-1": 0, "nan": 0, "soon": 0, "": 0}
-    assert {text: sending.Response(429, text).pause_s for text in pauses_s} == pauses_s
+    assert {text: sender_module.Response(429, text).pause_s for text in pauses_s} == pauses_s
 
 
 def test_an_outage_that_ends_between_two_attempts_loses_nothing() -> None:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import registry_prometheus_judge
-from registry_prometheus_judge.judging import QueryFailed, judge
+from registry_prometheus_judge.comparison import QueryFailed, judge
 from registry_prometheus_judge.settings import Settings
 
 from registry.hooks import RolloutInstance, RolloutStep, StepVerdict

@@ -15,7 +15,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import registry_spring_config
-from registry_spring_config import decrypting
+from registry_spring_config import decrypter
 from registry_spring_config.settings import Settings
 
 from support.access.guarded import ROOT, Guarded, guarded_agent
@@ -155,7 +155,7 @@ async def test_a_plan_warns_that_an_encrypted_value_needs_a_key(agent: Guarded) 
 async def test_the_work_of_one_answer_is_bounded(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(decrypting, "VALUES_MAX", 0)
+    monkeypatch.setattr(decrypter, "VALUES_MAX", 0)
     assert await values(agent, "shop/prod") == INVALID
 
 

@@ -14,7 +14,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import registry_spring_config
-from registry_spring_config import endpoints, refresh_plugin, refreshing
+from registry_spring_config import endpoints, refresh_plugin, refresher
 
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
@@ -33,8 +33,8 @@ GET = "GET /spring-config"
 
 @pytest.fixture
 async def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
-    monkeypatch.setattr(refreshing, "LINGER_S", 0.01)
-    monkeypatch.setattr(refreshing, "PAUSES_S", (0, 0.01))
+    monkeypatch.setattr(refresher, "LINGER_S", 0.01)
+    monkeypatch.setattr(refresher, "PAUSES_S", (0, 0.01))
     secrets = {"key_file": write_keys(tmp_path / "keys", new_key())}
     async with guarded_agent(PLUGINS, secrets=secrets) as running:
         await running.ok("PUT release/apply", body={"Files": FILES})

@@ -1,6 +1,6 @@
 """Releases each new version of a path in Vault's KV store as secrets of an application.
 
-`vault.py` reads Vault, `following.py` decides what to release, and `renewing.py` keeps the token.
+`vault.py` reads Vault, `follower.py` decides what to release, and `renewer.py` keeps the token.
 """
 
 import asyncio

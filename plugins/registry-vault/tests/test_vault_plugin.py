@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 import registry_vault
-from registry_vault import following
-from registry_vault.renewing import Renewer
+from registry_vault import follower
+from registry_vault.renewer import Renewer
 from registry_vault.settings import Settings
 from registry_vault.vault import ReadError, read_newest
 
@@ -92,7 +92,7 @@ async def test_a_failed_version_stays_back_after_its_release_is_gone_and_a_resta
         backup = read_newest(settings, settings.paths[0])
         vault.put("web", {"pin": "2"})
         await serves(agent, count=7, pin="2")
-        monkeypatch.setattr(following, "read_newest", lambda *_: backup)
+        monkeypatch.setattr(follower, "read_newest", lambda *_: backup)
         await finding(agent, "Version 1 of Vault's secret/web is older")
         assert await agent.ok("GET appconfig/web") == {"count": 7, "pin": "2"}
 
@@ -158,7 +158,7 @@ async def test_a_correction_does_not_wait_behind_queued_files(vault: Vault, tmp_
 async def test_the_history_is_not_read_while_nothing_is_new(
     vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(following, "read_newest", looks := Mock(wraps=read_newest))
+    monkeypatch.setattr(follower, "read_newest", looks := Mock(wraps=read_newest))
     monkeypatch.setattr(for_plugins, "ListReleases", reads := Mock(wraps=ListReleases))
 
     async def reads_after_a_whole_look() -> int:

@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from registry_yaml import registry_definition_sources
 from registry_yaml.readers import load_toml, load_yaml
 
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.errors import ConfigError
 from registry.plugins import Plugins
 

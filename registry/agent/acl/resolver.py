@@ -53,9 +53,9 @@ from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within
 from registry.state.acl.grants import Grant, ResolveToken, permissions_of
 from registry.state.base import ReadOptions
-from registry.values.reporting.publisher import Publisher
-from registry.values.reporting.recorder import NullRecorder, Recorder
 from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.telemetry.publisher import Publisher
+from registry.values.telemetry.recorder import NullRecorder, Recorder
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")

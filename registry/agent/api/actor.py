@@ -17,7 +17,7 @@ from registry.acl.permissions import (
     Permission,
     Permissions,
 )
-from registry.agent import reading
+from registry.agent import reads
 from registry.agent.api.arguments import name_bytes
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
@@ -201,8 +201,8 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         async def read() -> ReadResult[T | Refused]:
             caller = self.target()
             if not self.is_shared:
-                return await reading.read(caller, valid, options, is_cached=is_cached)
-            return (await reading.read_shared(caller, valid, options, is_cached=is_cached)).result
+                return await reads.read(caller, valid, options, is_cached=is_cached)
+            return (await reads.read_shared(caller, valid, options, is_cached=is_cached)).result
 
         found = await self.run(read, blocks=bool(index))
         if is_cached and self.note_age is not None:

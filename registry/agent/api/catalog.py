@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
 from registry.config.definition_rules import STATUSES

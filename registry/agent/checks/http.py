@@ -8,7 +8,7 @@ import re
 from functools import cached_property
 
 from registry.agent.checks.base import BoundRunner
-from registry.agent.checks.echoes import hide_secrets, secrets_of
+from registry.agent.checks.header_redaction import hide_secrets, secrets_of
 from registry.agent.outbound.http_client import (
     TOKEN,
     Request,

@@ -15,7 +15,7 @@ from registry.calls.syncs import (
 from registry.config.error_collector import ScriptsOff
 from registry.config.file_rules import Unclear
 from registry.config.files import FileFault
-from registry.config.loading import LoadedConfig
+from registry.config.loader import LoadedConfig
 from registry.errors import escape_bytes
 from registry.values.definitions import WatchDefinition
 

@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from registry.agent.files.definition_validator import DefinitionValidator, Problem, lost_checks
 from registry.agent.files.last_good import (
     lost_settings,
     stored_versions,
     take_unclear_that_ran,
     warning_of_unclear,
 )
-from registry.agent.files.problems import DefinitionValidator, Problem, lost_checks
 from registry.agent.files.protections import stored_protections
 from registry.agent.files.rewrites import returns_soon
 from registry.config.error_collector import ErrorCollector
@@ -29,7 +29,7 @@ from registry.config.files import (
     placeholder,
 )
 from registry.config.flags import AgentFlags
-from registry.config.loading import (
+from registry.config.loader import (
     LoadedConfig,
     examine_sources,
     file_formats,

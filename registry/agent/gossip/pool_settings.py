@@ -17,7 +17,7 @@ from registry.membership.serf.config import SerfConfig
 from registry.membership.settings import Network, PoolSettings
 from registry.membership.swim.config import LAN_SWIM, WAN_SWIM, SwimConfig
 from registry.state.level import announced_level
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 from registry.values.text.durations import MILLISECOND
 
 

@@ -38,7 +38,7 @@ from registry.values.encryption.certificate_expiry import EXPIRY_TAGS
 from registry.values.encryption.fingerprints import QUERY, Fingerprints
 from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 

@@ -66,10 +66,10 @@ from registry.values.catalog import (
     fold,
 )
 from registry.values.definitions import CheckDefinition, ServiceDefinition
-from registry.values.reporting.log_fields import LogFields
-from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.limits import LIST
 from registry.values.steering import as_registered, is_drain
+from registry.values.telemetry.log_fields import LogFields
+from registry.values.telemetry.publisher import Publisher
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent")

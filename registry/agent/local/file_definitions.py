@@ -4,20 +4,20 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 
 from registry.agent.local.check_runs import CheckRuns
-from registry.agent.local.installing import Installer
-from registry.agent.local.maintenance import MAINTENANCE, Absences, maintenance_id
-from registry.agent.local.persistence import (
-    Persistence,
-    StoredCheck,
-    encode_change,
-)
-from registry.agent.local.preparing import (
+from registry.agent.local.definition_records import (
     FindCheckType,
     complete_check,
     complete_service,
     plugin_runner,
     prepare_check,
     service_checks,
+)
+from registry.agent.local.installer import Installer
+from registry.agent.local.maintenance import MAINTENANCE, Absences, maintenance_id
+from registry.agent.local.persistence import (
+    Persistence,
+    StoredCheck,
+    encode_change,
 )
 from registry.agent.local.record_index import RecordIndex
 from registry.agent.records import (

@@ -6,8 +6,8 @@ each record that it would replace.
 """
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permission, Permissions
+from registry.agent.local.definition_records import service_checks
 from registry.agent.local.maintenance import maintenance_id
-from registry.agent.local.preparing import service_checks
 from registry.agent.local.state import LocalState
 from registry.agent.records import LocalCheck
 from registry.characters import fold

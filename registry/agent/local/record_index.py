@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from registry.agent.acl.tokens import AgentTokens
 from registry.agent.clock import Clock
-from registry.agent.local.spellings import Spellings
-from registry.agent.local.unsynced import Unsynced
+from registry.agent.local.case_insensitive_ids import Spellings
+from registry.agent.local.unsynced_changes import Unsynced
 from registry.agent.records import (
     FROM_API,
     FROM_FILE,
@@ -23,7 +23,7 @@ from registry.values.catalog import (
     fold,
 )
 from registry.values.definitions import CheckDefinition, ServiceDefinition
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 from registry.values.text.quote import quote
 
 _ANY = ("any",)

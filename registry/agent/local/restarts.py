@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from registry.agent.local.check_runs import CheckRuns
-from registry.agent.local.installing import Installer
+from registry.agent.local.installer import Installer
 from registry.agent.local.maintenance import MAINTENANCE
 from registry.agent.local.record_index import RecordIndex
 from registry.agent.records import FROM_API, LocalCheck

@@ -15,20 +15,7 @@ from registry.agent.local.change_queue import ChangeQueue, LocalChange
 from registry.agent.local.check_runs import CheckRuns
 from registry.agent.local.check_states import CheckState
 from registry.agent.local.critical_services import deregister_critical
-from registry.agent.local.file_definitions import FileDefinitions
-from registry.agent.local.installing import Installer
-from registry.agent.local.maintenance import (
-    MAINTENANCE,
-    maintenance_check,
-    maintenance_id,
-)
-from registry.agent.local.persistence import (
-    Persistence,
-    StoredCheck,
-    StoredService,
-    encode_change,
-)
-from registry.agent.local.preparing import (
+from registry.agent.local.definition_records import (
     FindCheckType,
     complete_check,
     complete_service,
@@ -40,6 +27,19 @@ from registry.agent.local.preparing import (
     service_checks,
     stored_readings,
     validate_script_rules,
+)
+from registry.agent.local.file_definitions import FileDefinitions
+from registry.agent.local.installer import Installer
+from registry.agent.local.maintenance import (
+    MAINTENANCE,
+    maintenance_check,
+    maintenance_id,
+)
+from registry.agent.local.persistence import (
+    Persistence,
+    StoredCheck,
+    StoredService,
+    encode_change,
 )
 from registry.agent.local.record_index import RecordIndex
 from registry.agent.local.restarts import Restarts

@@ -25,7 +25,7 @@ from registry.calls.syncs import (
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.runtime.backoff import retry_pause_s
 from registry.runtime.tasks import task_group
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.agent")
 

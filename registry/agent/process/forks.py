@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from registry.agent.process.listening import configured_listeners, server_ports
+from registry.agent.process.listen_sockets import configured_listeners, server_ports
 from registry.config.values import AgentConfig
 from registry.runtime import start_state
 

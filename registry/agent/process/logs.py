@@ -3,7 +3,7 @@
     2026-01-02T03:04:05.678Z [INFO]  agent: Synced service: service=web
 
 Our loggers are named after packages (`registry.http`); log lines show Consul's module names
-(`agent.http`). `registry.values.reporting.log_fields` has the rule for `key=value` fields.
+(`agent.http`). `registry.values.telemetry.log_fields` has the rule for `key=value` fields.
 `configure` sets up logging for the process, `LogTap` serves `/v1/agent/monitor`.
 """
 
@@ -36,8 +36,8 @@ from registry.errors import ConfigError, escape_bytes
 from registry.redaction import redact_urls
 from registry.runtime import plugin_logs, start_state
 from registry.runtime.journal import with_priority
-from registry.values.reporting.log_fields import log_line
 from registry.values.sizes.limits import MESSAGE, escaped_json, printable, shortened
+from registry.values.telemetry.log_fields import log_line
 
 #: The longest wait for a syslog whose queue is full. It blocks the event loop.
 _SYSLOG_WAIT_S = 0.1

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from registry.agent.consul_import import consul_import
 from registry.agent.data_directory import validate_data_directory
-from registry.agent.files.problems import DefinitionValidator
+from registry.agent.files.definition_validator import DefinitionValidator
 from registry.agent.files.selection import FileSelection
 from registry.agent.process.host import host_errors
 from registry.agent.storage_engine import validate_storage_engine
@@ -17,7 +17,7 @@ from registry.config.error_collector import ErrorCollector
 from registry.config.files import NONE_KNOWN, ConfigSource
 from registry.config.flags import AgentFlags, parse_agent_flags
 from registry.config.formats import FORMATS, Load
-from registry.config.loading import (
+from registry.config.loader import (
     LoadedConfig,
     Parsed,
     file_formats,

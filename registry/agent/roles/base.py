@@ -6,7 +6,7 @@ from collections.abc import Callable
 from registry.agent.acl.resolver import TokenResolver
 from registry.agent.encryption.rules import security_rules
 from registry.agent.facade import AgentFacade
-from registry.agent.gossip.joining import JoinPlan
+from registry.agent.gossip.join import JoinPlan
 from registry.agent.gossip.pools import Pools
 from registry.agent.local.state import LocalState
 from registry.agent.protocols import Backend, Datacenters
@@ -16,7 +16,7 @@ from registry.errors import ConfigError, Rejected
 from registry.plugins import Plugins
 from registry.raft.shell.reports import LogStatus
 from registry.rpc.security import RpcSecurity
-from registry.server.reading.cache_validator import CacheValidator
+from registry.server.reads.cache_validator import CacheValidator
 
 logger = logging.getLogger("registry.agent")
 

@@ -13,11 +13,11 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.server.cluster.needless_recovery import call_off_if_needless
 from registry.server.cluster.recovery import cluster_to_recover
-from registry.server.damage import closed_on_error
+from registry.server.corruption import closed_on_error
 from registry.state.cluster import cluster_identity
 from registry.state.level import announced_level
 from registry.storage.store import Store
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 
 logger = logging.getLogger("registry.server.recovery")
 

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from registry.agent.acl.resolver import TokenResolver
 from registry.agent.autopilot import configured_autopilot
-from registry.agent.encryption.foreign import ForeignTls
+from registry.agent.encryption.other_protocols import ForeignTls
 from registry.agent.encryption.rules import security_rules
 from registry.agent.extensions import agent_hook
 from registry.agent.facade import AgentFacade
-from registry.agent.gossip.joining import JoinPlan, try_all_addresses
+from registry.agent.gossip.join import JoinPlan, try_all_addresses
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.gossip.pools import Pools
 from registry.agent.gossip.server_gossip import ServerGossip
@@ -63,10 +63,10 @@ from registry.server.cluster.former_servers import FormerServers, read_former_se
 from registry.server.cluster.left_out import validate_not_left_out
 from registry.server.cluster.recovery import recover_from_file
 from registry.server.consensus import log_status
-from registry.server.damage import closed_on_error, diagnose, store_error
+from registry.server.corruption import closed_on_error, diagnose, store_error
 from registry.server.extensions import server_hook
 from registry.server.host import CallTable, Host, ServerPlugins
-from registry.server.skipping import log_failure, read_skipped
+from registry.server.skipped_entries import log_failure, read_skipped
 from registry.state import cluster
 from registry.state.level import validate_state_level
 from registry.state.machine import StateMachine

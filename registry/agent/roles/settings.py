@@ -20,7 +20,7 @@ from registry.server.peers.network import NetworkSettings
 from registry.server.secrets.keeper import SecretSettings
 from registry.server.settings import ServerSettings
 from registry.state.level import announced_level
-from registry.storage.birth import born_at
+from registry.storage.birth_time import born_at
 from registry.values.text.durations import MILLISECOND, SECOND
 
 #: Election timeout with `-dev`. It does not delay the start, because a single server leads at once.

@@ -9,7 +9,7 @@ from registry.agent.gossip.pools import Pools
 from registry.calls.cluster import PeersAnswer, PeersCall
 from registry.errors import RegistryError
 from registry.rpc.pool import is_from_other_cluster
-from registry.server.cluster.sides import how_to_keep, is_of_other_side, sides_of
+from registry.server.cluster.split_brain_sides import how_to_keep, is_of_other_side, sides_of
 from registry.server.peers.members import server_of
 from registry.server.server import Server
 from registry.values.findings import Finding

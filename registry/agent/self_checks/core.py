@@ -8,9 +8,9 @@ from functools import partial
 from registry.agent.caller import Caller
 from registry.agent.gossip.pools import Pools
 from registry.agent.process.startup import error_places
-from registry.agent.self_checks.asking import log_engine
 from registry.agent.self_checks.cluster import answers_of_two_sides, separate_servers, two_sides
-from registry.agent.self_checks.declaring import agent_check
+from registry.agent.self_checks.declaration import agent_check
+from registry.agent.self_checks.findings_reader import log_engine
 from registry.agent.self_checks.tls import rejected_certificate
 from registry.agent.self_checks.tokens import TokenCheck
 from registry.calls.cluster import FactsCall

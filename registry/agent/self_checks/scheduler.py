@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
 from registry.agent.gossip.pools import Pools
-from registry.agent.process.listening import server_ports
+from registry.agent.process.listen_sockets import server_ports
 from registry.agent.self_checks.core import core_checks
-from registry.agent.self_checks.declaring import RunCheck
+from registry.agent.self_checks.declaration import RunCheck
+from registry.agent.self_checks.dry_run_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
-from registry.agent.self_checks.trial_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
 from registry.agent.upgrades import open_upgrade
 from registry.calls.base import Call, encode
 from registry.calls.self_checks import (
@@ -27,7 +27,7 @@ from registry.calls.self_checks import (
     OwnFindings,
     OwnFindingsCall,
 )
-from registry.config.loading import file_formats
+from registry.config.loader import file_formats
 from registry.errors import RegistryError
 from registry.hooks import SelfCheck
 from registry.runtime.single_flight import SingleFlight

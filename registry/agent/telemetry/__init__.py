@@ -2,5 +2,5 @@
 
 Start with `metrics`, which keeps all series. `well_known`, `server_gauges`, `runtime` and `host`
 provide series, and `specs` describes them. `prometheus` and `statsd` export
-them, and `reporting` runs the tasks for that.
+them, and `metric_tasks` runs the tasks for that.
 """

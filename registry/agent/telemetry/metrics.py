@@ -21,7 +21,7 @@ from registry.agent.telemetry import runtime as runtime_metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.config.values import AgentConfig
 from registry.runtime import fair_queue
-from registry.values.reporting.metric_specs import MetricSpec
+from registry.values.telemetry.metric_specs import MetricSpec
 
 INTERVAL_S = 10
 INTERVALS_KEPT = 6

@@ -6,7 +6,7 @@ from functools import lru_cache
 
 from registry.agent.telemetry.metrics import Aggregate, Hides, Labels, Metrics, Series
 from registry.agent.telemetry.specs import STANDARD
-from registry.values.reporting.metric_specs import MetricSpec
+from registry.values.telemetry.metric_specs import MetricSpec
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 

@@ -5,7 +5,7 @@ describes its own in `METRICS` of its module `metrics`. A test compares both wit
 """
 
 from registry.state.machine import SCHEMA
-from registry.values.reporting.metric_specs import MetricSpec, counter, gauge, summary, timer
+from registry.values.telemetry.metric_specs import MetricSpec, counter, gauge, summary, timer
 
 FLAG = "0 or 1"
 

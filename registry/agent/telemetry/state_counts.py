@@ -12,7 +12,7 @@ from registry.state import kv
 from registry.state.catalog.health import health_of
 from registry.state.catalog.queries import is_billable
 from registry.state.catalog.records import INSTANCES, NODES, instances_of, service_topic
-from registry.state.recent import ROWS_MAX, RecentChanges
+from registry.state.recent_changes import ROWS_MAX, RecentChanges
 from registry.state.tables import rows_under
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, PASSING, WARNING, InstanceHealth, fold

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from registry.agent.telemetry import specs
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.values import AgentConfig
-from registry.values.reporting.metric_specs import MetricSpec
+from registry.values.telemetry.metric_specs import MetricSpec
 
 
 def declare_well_known(config: AgentConfig, metrics: Metrics) -> None:

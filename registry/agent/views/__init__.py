@@ -9,5 +9,5 @@ reads a query once for each token, and from then on receives only the changes.
 `view` has the contract. `local` implements it on a server, and `remote` on a client agent.
 `freshness` has the rule for whether a kept result may answer, and `renderings` keeps what front
 ends make of results. Front ends use all this through
-`registry.agent.reading`. `DESIGN.md` follows a read from the socket to the store.
+`registry.agent.reads`. `DESIGN.md` follows a read from the socket to the store.
 """

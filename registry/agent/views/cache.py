@@ -13,9 +13,9 @@ from registry.runtime.single_flight import SingleFlight
 from registry.server.views.rows import TooLargeForView, Version, content_of
 from registry.state.base import Query, ReadResult
 from registry.state.machine import decode_query, encode_query
-from registry.values.reporting.recorder import Recorder
 from registry.values.sizes import limits
 from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.telemetry.recorder import Recorder
 
 logger = logging.getLogger("registry.agent")
 

@@ -23,12 +23,12 @@ from registry.agent.views.view import AGE_S_MIN, View
 from registry.errors import NoLeader
 from registry.raft.shell.reports import NEVER_MS
 from registry.server.acl.authorizer import ResolvedToken
-from registry.server.reading.cache_validator import CacheValidator
+from registry.server.reads.cache_validator import CacheValidator
 from registry.server.views.rows import view_topics
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.topics import Topic, TopicIndex
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 
 _STALE: Final = ReadOptions(mode="stale")
 

@@ -19,10 +19,10 @@ from registry.agent.acl.resolver import CACHED_MAX, TokenResolver
 from registry.agent.client_backend import ClientBackend
 from registry.agent.local.state import LocalState
 from registry.agent.views.remote import RemoteView, RemoteViews
-from registry.agent.views.saving import CHANGED, CONFIRMED, URGENT, Saver
-from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile, token_digest
+from registry.agent.views.saver import CHANGED, CONFIRMED, URGENT, Saver
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
+from registry.agent.views.views_file import AGE_S_MAX, Known, StoredViews, ViewFile, token_digest
 from registry.config.values import AgentConfig
 from registry.errors import CatalogCold, NoLeader, RegistryError, WaitedTooLong
 from registry.runtime.background import in_background
@@ -34,7 +34,7 @@ from registry.server.views.rows import Version
 from registry.state.acl.grants import PROOFS_MAX, Grant
 from registry.state.base import Query
 from registry.state.machine import encode_query
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 
 #: If the views file has a result for a query, the first read waits this long for a connection, and
 #: as long again for an answer, before it falls back on that result.

@@ -17,7 +17,7 @@ from registry.state.base import DiscoveryQuery, Query, ReadOptions, ReadResult
 from registry.state.catalog.health import AllHealth, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ServiceNodes
 from registry.values.catalog import fold
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 #: The time that a change needs at most to reach followers and views, also on a busy machine.
 SPREAD_S = 2.0

@@ -40,8 +40,8 @@ from registry.server.views.messages import Current, Follow, OwnHealth, Piece, To
 from registry.server.views.rows import Version
 from registry.state.acl.grants import ResolveToken
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.values.reporting.recorder import Recorder
 from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.telemetry.recorder import Recorder
 from registry.values.text.durations import SECOND
 
 logger = logging.getLogger("registry.agent.client")

@@ -13,8 +13,8 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
-from registry.agent.views.stored import AGE_S_MAX, CLOCK_STEP_S
 from registry.agent.views.view import AGE_S_MIN
+from registry.agent.views.views_file import AGE_S_MAX, CLOCK_STEP_S
 from registry.errors import CannotApply, Corrupt
 from registry.raft.shell.reports import NEVER_MS
 from registry.runtime.background import in_background

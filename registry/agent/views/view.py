@@ -15,7 +15,7 @@ from registry.runtime.single_flight import SingleFlight
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.pages import Pages
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 #: The longest wait of one blocking read.
 WAIT_MS: Final = 300_000
@@ -140,7 +140,7 @@ class Views:
         self.position = 0
         #: Publishes a token when a server reports that it was deleted or changed.
         self.token_changes = Publisher[str]()
-        #: Lets identical reads share one call to a server (`registry.agent.reading`).
+        #: Lets identical reads share one call to a server (`registry.agent.reads`).
         self.calls = calls or SingleFlight()
         #: Start time of the last read that the leader did not answer. Reset when the leader
         #: answers.

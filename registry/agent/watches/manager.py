@@ -32,7 +32,7 @@ from registry.runtime.backoff import retry_pause_s
 from registry.runtime.keyed_tasks import KeyedTasks
 from registry.runtime.tasks import task_group
 from registry.values.definitions import WatchDefinition
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 from registry.values.watch_types import SeenEvents
 
 logger = logging.getLogger("registry.agent")

@@ -11,7 +11,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
-from registry.agent import reading
+from registry.agent import reads
 from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.caller import Caller
 from registry.agent.clock import pause
@@ -83,11 +83,11 @@ async def _blocking_reads(caller: Caller, watch: WatchDefinition) -> Results:
         if is_limited:  # a new permission reveals data, but does not end a blocking read
             result = await _read_while_permissions_last(caller, permissions, query, blocking)
         else:
-            result = await reading.read(caller, query, blocking)
+            result = await reads.read(caller, query, blocking)
         if result is None:
             await pause(caller.agent.local.clock, NEW_PERMISSIONS_PAUSE_S)
             permissions = await _known_permissions(caller)
-            result = await reading.read(caller, query, options)
+            result = await reads.read(caller, query, options)
         hidden = ""
         if caller.is_home or result.filtered:  # another datacenter may grant more
             hidden = hidden_data_error(watch, permissions, is_filtered=bool(result.filtered))
@@ -107,7 +107,7 @@ async def _read_while_permissions_last[T](
     """Return the result of a blocking read, or None if the token's permissions change first."""
     result = None
     async with until_permissions_change(caller, permissions):
-        result = await reading.read(caller, query, options)
+        result = await reads.read(caller, query, options)
     return result
 
 

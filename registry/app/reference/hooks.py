@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 import registry
-from registry.app.reference.writing import blocks, code_block, comment_above, link
+from registry.app.reference.markdown import blocks, code_block, comment_above, link
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from registry.app.reference.writing import blocks, escaped, link, table
+from registry.app.reference.markdown import blocks, escaped, link, table
 from registry.app.routes import default_routes
 from registry.http import openapi
 from registry.http.requests.params import ABSENT, PRETTY

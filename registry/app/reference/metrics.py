@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from registry import builtins
 from registry.agent.extensions import agent_hook
 from registry.agent.telemetry import specs
-from registry.app.reference.writing import blocks, table
+from registry.app.reference.markdown import blocks, table
 from registry.config.values import AgentConfig
-from registry.values.reporting.metric_specs import MetricSpec
+from registry.values.telemetry.metric_specs import MetricSpec
 
 
 def sections() -> dict[str, Sequence[MetricSpec]]:

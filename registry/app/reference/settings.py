@@ -11,11 +11,11 @@ from typing import Any, NamedTuple, get_args, get_type_hints
 
 from msgspec import Struct
 
-from registry.app.reference.writing import blocks, comment_above, escaped, link, table
+from registry.app.reference.markdown import blocks, comment_above, escaped, link, table
 from registry.config.flags import AGENT_FLAGS
 from registry.config.key_table import KEYS, Key
-from registry.config.key_verdicts import ROWS
-from registry.config.merging import key_name
+from registry.config.merge import key_name
+from registry.config.unsupported_keys import ROWS
 from registry.config.values import AgentConfig
 from registry.values.text.durations import format_duration
 

@@ -13,7 +13,7 @@ from registry.cli.acl.objects import (
     read_text,
     validate_required,
 )
-from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
+from registry.cli.acl.output import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, duration_flag
 from registry.cli.json_input import parse_json
 from registry.values.text.goflags import Flag

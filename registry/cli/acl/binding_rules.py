@@ -11,7 +11,7 @@ from registry.cli.acl.objects import (
     given_fields,
     validate_required,
 )
-from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, section, show
+from registry.cli.acl.output import OUTPUT_FLAGS, labelled, section, show
 from registry.cli.command import Invocation, command
 from registry.values.text.goflags import Flag, pairs_flag
 

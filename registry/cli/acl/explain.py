@@ -2,7 +2,7 @@
 
 from registry.api_objects.acl import ExplanationObject, RuleObject, SuggestionObject
 from registry.cli.acl.objects import TOKEN, Fields, read_text
-from registry.cli.acl.printing import labelled
+from registry.cli.acl.output import labelled
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.denials import need_text, rule_text
 from registry.cli.output import print_json, table, warn

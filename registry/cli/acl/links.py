@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from registry.cli.acl.objects import POLICY, ROLE, AclObjectKind, Fields
-from registry.cli.acl.printing import section
+from registry.cli.acl.output import section
 from registry.cli.acl.template_flags import VAR, given_templates, template_flags
 from registry.cli.command import CommandError, Invocation, fails_as
 from registry.values.text.goflags import Flag

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from registry.cli.command import CommandError, Invocation, UsageError, fails_as, read_data
-from registry.cli.deleting import may_exist
+from registry.cli.existence import may_exist
 from registry.client import key_path
 from registry.errors import InvalidText, NotFound, Rejected
 from registry.values.text.file_text import file_text

@@ -15,7 +15,7 @@ from registry.cli.acl.objects import (
     read_text,
     validate_required,
 )
-from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, section, show
+from registry.cli.acl.output import OUTPUT_FLAGS, indexes_last, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command, fails_as
 from registry.cli.output import warn
 from registry.errors import InvalidRules

@@ -22,7 +22,7 @@ from registry.cli.acl.objects import (
     given_fields,
     validate_required,
 )
-from registry.cli.acl.printing import OUTPUT_FLAGS, indexes_last, labelled, section, show
+from registry.cli.acl.output import OUTPUT_FLAGS, indexes_last, labelled, section, show
 from registry.cli.command import CommandError, Invocation, command
 
 _FLAGS = (NAME, DESCRIPTION, *LINK_FLAGS, *OUTPUT_FLAGS)

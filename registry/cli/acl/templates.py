@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from registry.cli.acl.objects import Fields, validate_required
+from registry.cli.acl.output import labelled, show
 from registry.cli.acl.policies import show_policy
-from registry.cli.acl.printing import labelled, show
 from registry.cli.acl.template_flags import VAR, given_templates
 from registry.cli.command import FORMAT, PROGRAM, CommandError, Invocation, command, fails_as
 from registry.client import key_path

@@ -15,7 +15,7 @@ from registry.cli.acl.links import (
     new_links,
 )
 from registry.cli.acl.objects import DESCRIPTION, ID, TOKEN, Fields, given_fields, read_text
-from registry.cli.acl.printing import OUTPUT_FLAGS, labelled, show, time_text
+from registry.cli.acl.output import OUTPUT_FLAGS, labelled, show, time_text
 from registry.cli.command import FORMAT, CommandError, Invocation, command, duration_flag, fails_as
 from registry.values.text.goflags import Flag, switch
 

@@ -9,8 +9,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from queue import SimpleQueue
 
 from registry.cli.appconfig import options
+from registry.cli.appconfig.instance import Heartbeat, Instance, Reporter
 from registry.cli.appconfig.last_good import LastGood
-from registry.cli.appconfig.reporting import Heartbeat, Instance, Reporter
 from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.sidecar import Sidecar
 from registry.cli.appconfig.source import Missing, Part, Source, Unusable

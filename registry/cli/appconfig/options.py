@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from registry.cli.appconfig.reporting import Instance, Registration, id_registered_for
+from registry.cli.appconfig.instance import Instance, Registration, id_registered_for
 from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import NEW_FILES, Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from registry.cli.appconfig.reporting import Instance
+from registry.cli.appconfig.instance import Instance
 from registry.cli.appconfig.source import RESPONSE_S, is_outage
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError

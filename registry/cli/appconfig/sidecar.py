@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from registry.cli.appconfig.instance import Reporter
 from registry.cli.appconfig.last_good import LastGood
-from registry.cli.appconfig.reporting import Reporter
 from registry.cli.appconfig.source import Missing, Result, Source, Unusable, is_outage
 from registry.cli.appconfig.supervisor import Changed
 from registry.cli.appconfig.target import NotReloaded, Target

@@ -13,7 +13,7 @@ from registry.cli.command import (
     fails_as,
     file_fails_as,
 )
-from registry.cli.deleting import may_exist
+from registry.cli.existence import may_exist
 from registry.cli.output import one_line, print_json
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError

@@ -24,7 +24,7 @@ import time
 from queue import SimpleQueue
 
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
-from registry.cli.holders import (
+from registry.cli.locks import (
     SESSION_TTL_SECONDS,
     Deadline,
     Holder,

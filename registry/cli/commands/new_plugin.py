@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from registry.cli.command import PROGRAM, CommandError, Invocation, command
 from registry.cli.table import COMMANDS
-from registry.plugins.hook_finding import HOOK_NAMES
+from registry.plugins.hook_discovery import HOOK_NAMES
 from registry.values.text.goflags import Flag
 
 TEMPLATES = Path(__file__).parents[1] / "plugin_template"

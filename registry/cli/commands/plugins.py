@@ -23,8 +23,8 @@ from registry.cli.responses import decode
 from registry.hooks import CliCommand
 from registry.plugins import Plugins
 from registry.plugins.discovery import INSTALLED
+from registry.plugins.dry_run import try_out
 from registry.plugins.record import BUILTIN
-from registry.plugins.trial import try_out
 from registry.values.text.goflags import switch
 
 #: The prefix of all hook names.

@@ -23,7 +23,7 @@ from registry.cli.command import (
     fails_as,
 )
 from registry.cli.commands.event import FILTER_FLAGS, fire, validated_filters
-from registry.cli.holders import SLACK_SECONDS, Lease, live_session
+from registry.cli.locks import SLACK_SECONDS, Lease, live_session
 from registry.cli.output import say_now, say_outline, warn
 from registry.cli.processes import ended_by_signals
 from registry.client import key_path

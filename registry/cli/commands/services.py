@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Any
 
 from registry.cli.command import CommandError, Invocation, command, fails_as
-from registry.cli.deleting import may_exist
+from registry.cli.existence import may_exist
 from registry.cli.on_call.leases import validate_not_leased
 from registry.client import ApiError, key_path
 from registry.errors import RegistryError

@@ -1,7 +1,7 @@
 """Reports nodes that are healthy in the catalog but missing from gossip."""
 
 from registry.api_objects.diagnostics import AbsentNode
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.responses import decode
 
 TITLE = "Absent nodes that count as healthy"

@@ -1,7 +1,7 @@
 """Reports the nodes, services and checks that agents cannot sync to the catalog, and why."""
 
 from registry.api_objects.diagnostics import BlockedRecord
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.responses import decode
 
 TITLE = "Not synced to the catalog"

@@ -7,7 +7,7 @@ from typing import Any
 
 from registry.api_objects.timeline import CheckHistoryObject
 from registry.cli.on_call import screen
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.responses import decode
 from registry.client import ApiError, key_path
 from registry.values.catalog import CRITICAL, PASSING, WARNING, Check

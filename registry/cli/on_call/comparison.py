@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from registry.api_objects.comparison import ComparedServerObject, ComparisonObject
 from registry.cli.command import FORMAT, Invocation, command, fails_as
 from registry.cli.on_call import screen
-from registry.cli.on_call.reading import DEGRADED, Reader, refusal_text
+from registry.cli.on_call.reader import DEGRADED, Reader, refusal_text
 from registry.cli.output import print_json
 from registry.cli.responses import Decoded, decode
 from registry.client import ApiError

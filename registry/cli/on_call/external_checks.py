@@ -1,7 +1,7 @@
 """The checks that the cluster runs for nodes without an agent, and those that are not run."""
 
 from registry.api_objects.diagnostics import ExternalCheck
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.responses import decode
 
 TITLE = "External checks"

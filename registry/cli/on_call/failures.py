@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from registry.cli.on_call import screen
 from registry.cli.on_call.capacity import STYLES, check_text
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.responses import decode
 from registry.values.catalog import CRITICAL
 from registry.values.health.capacity import MAINTENANCE

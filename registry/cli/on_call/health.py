@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.capacity import STYLES, capacity_text, check_text, service_row
-from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.cli.on_call.reader import DEGRADED, OUTAGE, Reader
 from registry.cli.responses import decode
 from registry.errors import closest_name, did_you_mean
 from registry.values.health.capacity import InstanceState, ServiceState

@@ -17,7 +17,7 @@ from registry.api_objects.steering import (
 )
 from registry.cli.command import Invocation
 from registry.cli.on_call import capacity, screen
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.on_call.timeline import author_text
 from registry.cli.responses import decode
 from registry.errors import RegistryError

@@ -11,7 +11,7 @@ from registry.api_objects.releases import (
 )
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject, RolloutObject
 from registry.cli.on_call import screen
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.responses import decode
 from registry.client import key_path
 from registry.values.health.capacity import Fact

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from registry.api_objects.operator import RaftConfigurationObject
 from registry.cli.on_call.capacity import Histories, past_of
-from registry.cli.on_call.reading import Reader
+from registry.cli.on_call.reader import Reader
 from registry.cli.output import STATUS_NAMES
 from registry.cli.responses import decode
 from registry.membership.agent_tags import status_of_silent

@@ -15,7 +15,7 @@ from registry.cli.on_call.capacity import Histories, check_text, service_row
 from registry.cli.on_call.comparison import has_difference, print_comparison, read_comparison
 from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
-from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.cli.on_call.reader import DEGRADED, OUTAGE, Reader
 from registry.cli.on_call.servers import (
     REPLACED,
     RESTARTING,

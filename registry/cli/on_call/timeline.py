@@ -18,7 +18,7 @@ from registry.api_objects.timeline import TimelineEntryObject, TimelineObject
 from registry.characters import fold
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as
 from registry.cli.on_call import screen
-from registry.cli.on_call.reading import TIMEOUT_S, Reader, stale_s, stale_text
+from registry.cli.on_call.reader import TIMEOUT_S, Reader, stale_s, stale_text
 from registry.cli.output import warn
 from registry.cli.processes import ended_by_signals
 from registry.cli.responses import Decoded, decode

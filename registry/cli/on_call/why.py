@@ -21,7 +21,7 @@ from registry.cli.on_call import (
 from registry.cli.on_call.capacity import Histories, check_text
 from registry.cli.on_call.failures import print_failures, read_diagnosis
 from registry.cli.on_call.health import no_instances_text
-from registry.cli.on_call.reading import DEGRADED, OUTAGE, Reader
+from registry.cli.on_call.reader import DEGRADED, OUTAGE, Reader
 from registry.cli.responses import decode
 from registry.client import ApiError, key_path
 from registry.values.catalog import PASSING

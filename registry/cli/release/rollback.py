@@ -25,13 +25,13 @@ from registry.cli.on_call import screen
 from registry.cli.on_call.releases import state_of
 from registry.cli.release.outcomes import UNFINISHED, UNTRIED, Follower
 from registry.cli.release.plans import names_text, releases_text, warn
+from registry.cli.release.release_request import apply_plan, report, review, send
 from registry.cli.release.rollouts import (
     REASON,
     application_argument,
     named_release,
     release_number,
 )
-from registry.cli.release.sending import apply_plan, report, review, send
 from registry.cli.responses import decode
 from registry.client import key_path
 from registry.errors import RegistryError

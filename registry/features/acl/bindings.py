@@ -9,7 +9,7 @@ from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.validation import is_policy_name
 from registry.hooks import LoginClaims, LoginType
-from registry.server.reading.filters import FilterTooLarge, InvalidFilter, compile_expression
+from registry.server.reads.filters import FilterTooLarge, InvalidFilter, compile_expression
 from registry.values.acl import (
     AclLink,
     NodeIdentity,

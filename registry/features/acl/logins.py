@@ -41,7 +41,7 @@ from registry.plugins.browser_login import BrowserLoginType, LoginCallback, Logi
 from registry.runtime.background import in_background
 from registry.server.acl.secondary import SecondaryAcl
 from registry.server.host import ReplicatedState, ServerPlugins
-from registry.server.writing.steps import WriteStep, preparation
+from registry.server.writes.steps import WriteStep, preparation
 from registry.state.base import Command, ReadOptions, Refused
 from registry.values.acl import Token
 from registry.values.text.durations import SECOND

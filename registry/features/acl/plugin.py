@@ -13,9 +13,10 @@ from registry.state.extensions import state_hook
 @state_hook
 def registry_state() -> list[ModuleType]:
     from registry.features.acl import consul_records
-    from registry.features.acl.state import bootstrap, explaining, legacy, login, policies, tokens
+    from registry.features.acl.state import bootstrap, legacy, login, policies, tokens
+    from registry.features.acl.state import explain as explain_state
 
-    return [bootstrap, explaining, legacy, login, policies, tokens, consul_records]
+    return [bootstrap, explain_state, legacy, login, policies, tokens, consul_records]
 
 
 @server_hook
@@ -36,7 +37,7 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    from registry.agent.self_checks.declaring import agent_check
+    from registry.agent.self_checks.declaration import agent_check
     from registry.features.acl.self_check import LoginCheck, replication
 
     return [

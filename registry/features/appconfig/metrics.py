@@ -1,6 +1,6 @@
 """The metrics of this feature, for the reference in the manual."""
 
-from registry.values.reporting.metric_specs import counter, gauge
+from registry.values.telemetry.metric_specs import counter, gauge
 
 METRICS = (
     counter("release.rollouts", "releases", "Rollouts that ended, by their last state.", "result"),

@@ -1,5 +1,5 @@
 """The metrics of this feature, for the reference in the manual."""
 
-from registry.values.reporting.metric_specs import counter
+from registry.values.telemetry.metric_specs import counter
 
 METRICS = (counter("audit.lost", "entries", "Audit entries that were not written.", "sink"),)

@@ -12,7 +12,7 @@ import msgspec
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.server.long_reads import LongReader
-from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
+from registry.server.reads.paged_cache import CachedPage, NamedRow, PagedCache, SharedPages
 from registry.state.catalog.health import AllHealth
 from registry.state.catalog.permissions import reads_whole_catalog
 from registry.state.catalog.records import connect_topic, fold, service_topic

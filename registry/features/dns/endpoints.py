@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import msgspec
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.api_objects.diagnostics import DnsExplanationObject, DnsInstanceObject
 from registry.errors import TokenNotFound
 from registry.features.dns import explanation

@@ -1,6 +1,6 @@
 """The metrics of this feature, for the reference in the manual."""
 
-from registry.values.reporting.metric_specs import counter, timer
+from registry.values.telemetry.metric_specs import counter, timer
 
 METRICS = (
     timer("dns.domain_query", "A DNS query for a name.", "node"),

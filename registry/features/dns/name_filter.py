@@ -13,7 +13,7 @@ import msgspec
 from registry.acl.permissions import Permissions
 from registry.features.dns.names_below import HasNamesBelow
 from registry.server.long_reads import LongReader
-from registry.server.reading.paged_cache import CachedPage, NamedRow, PagedCache
+from registry.server.reads.paged_cache import CachedPage, NamedRow, PagedCache
 from registry.state.base import Query, max_index
 from registry.state.catalog.lookup import rows_by_node
 from registry.state.catalog.queries import AddressOwners, FindAddress

@@ -43,7 +43,7 @@ def registry_front_ends() -> list[FrontEnd]:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    from registry.agent.self_checks.declaring import agent_check
+    from registry.agent.self_checks.declaration import agent_check
     from registry.features.dns.self_check import dns_answers
 
     return [agent_check(name="dns", run=dns_answers)]

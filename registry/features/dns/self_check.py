@@ -5,7 +5,7 @@ import dns.name
 
 from registry.agent.caller import Caller
 from registry.errors import RegistryError
-from registry.features.dns.answering import Answerer
+from registry.features.dns.answerer import Answerer
 from registry.features.dns.messages import DnsRequest
 from registry.values.findings import Finding
 

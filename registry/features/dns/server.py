@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.agent.process.listening import ListenAddress, bound_socket, configured_listeners
-from registry.features.dns.answering import Answerer
+from registry.agent.process.listen_sockets import ListenAddress, bound_socket, configured_listeners
+from registry.features.dns.answerer import Answerer
 from registry.features.dns.messages import QUESTION_BYTES_MAX, DnsRequest
 from registry.membership.addresses import format_address
 from registry.runtime.listener import Accepted, Listener, StreamProtocol

@@ -23,7 +23,7 @@ from registry.features.external_checks.definitions import definition_error, has_
 from registry.features.external_checks.dispatcher import Dispatcher, Key
 from registry.runtime.tasks import task_group
 from registry.server.extensions import ServerParts
-from registry.server.writing.steps import Proceed, Write
+from registry.server.writes.steps import Proceed, Write
 from registry.state.base import Command
 from registry.state.catalog.commands import Register
 from registry.state.catalog.credentials import with_credentials

@@ -11,7 +11,7 @@ from registry.server.extensions import ServerExtension, ServerParts, server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.external_checks.calls import ExternalChecksCall, HeartbeatCall
     from registry.features.external_checks.leader import ExternalChecks
-    from registry.server.writing.steps import WriteStep
+    from registry.server.writes.steps import WriteStep
     from registry.state.catalog.commands import Register
     from registry.state.txn import Txn
 
@@ -41,7 +41,7 @@ def registry_http(agent: HttpParts) -> HttpExtension:
 
 @hookimpl
 def registry_self_checks() -> list[SelfCheck]:
-    from registry.agent.self_checks.declaring import agent_check
+    from registry.agent.self_checks.declaration import agent_check
     from registry.features.external_checks.self_check import checks_not_run
 
     return [agent_check(name="external-checks", run=checks_not_run, where="leader")]

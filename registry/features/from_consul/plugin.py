@@ -9,7 +9,7 @@ from typing import IO, TYPE_CHECKING, Any, override
 from registry.agent.consul_import import ConsulImport, import_hook
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.data_dir import awaits_move, has_consul_run, own_directory
-from registry.config.loading import LoadedConfig
+from registry.config.loader import LoadedConfig
 from registry.config.validation_report import Finding
 from registry.config.values import AgentConfig
 from registry.errors import StorageError

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from registry.features.jwt.fetching import decoded, fetch
+from registry.features.jwt.issuer_requests import decoded, fetch
 from registry.features.jwt.keys import IssuerKey, keys_of_jwks
 from registry.hooks import LoginRefused
 from registry.redaction import redact_url

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from registry.features.jwt.claims import accepted_claims
-from registry.features.jwt.fetching import trust
+from registry.features.jwt.issuer_requests import trust
 from registry.features.jwt.key_sets import DiscoveredKeySet, RemoteKeySet
 from registry.features.jwt.keys import IssuerKey, keys_of_pems, signed_payload
 from registry.features.jwt.settings import ALGORITHMS, JwtSettings, read_settings

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from registry.features.jwt import oidc_client
 from registry.features.jwt.claims import mapped_claims, missing_claims, valid_claims
-from registry.features.jwt.fetching import trust
+from registry.features.jwt.issuer_requests import trust
 from registry.features.jwt.login import JwtLogin
 from registry.features.jwt.oidc_settings import OidcSettings, read_oidc_settings
 from registry.features.jwt.oidc_state import PendingLogin, UsedStates, client_digest, seal, unseal

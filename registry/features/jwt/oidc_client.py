@@ -12,7 +12,7 @@ from urllib.parse import quote_plus
 
 import msgspec
 
-from registry.features.jwt.fetching import decoded, request
+from registry.features.jwt.issuer_requests import decoded, request
 from registry.features.jwt.key_sets import Provider
 from registry.features.jwt.oidc_settings import OidcSettings, is_private_transport
 from registry.features.jwt.oidc_state import PendingLogin

@@ -10,9 +10,9 @@ from registry.state.extensions import state_hook
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.kv.versions import queries, recording, restoring, storage
+    from registry.features.kv.versions import commands, queries, restore_keys, storage
 
-    return [storage, recording, restoring, queries]
+    return [storage, commands, restore_keys, queries]
 
 
 @server_hook

@@ -37,8 +37,8 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.expiry import RETRY_SECONDS
 from registry.server.host import ReplicatedState
 from registry.server.long_reads import read_on_snapshot
-from registry.server.writing.large_nodes import GROUP_MAX
-from registry.server.writing.steps import Proceed, Write
+from registry.server.writes.large_nodes import GROUP_MAX
+from registry.server.writes.steps import Proceed, Write
 from registry.state.base import ReadOptions, max_index
 from registry.state.catalog.records import renewal_topic
 from registry.state.tables import rows_under

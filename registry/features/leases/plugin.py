@@ -30,7 +30,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.leases.calls import HistoryCall
     from registry.features.leases.leader import LeaseKeeper
     from registry.features.leases.state import RENEWAL
-    from registry.server.writing.steps import WriteStep
+    from registry.server.writes.steps import WriteStep
 
     keeper = LeaseKeeper(server.state, server.consensus, LoopClock())
     return ServerExtension(

@@ -15,7 +15,7 @@ from math import isfinite
 from typing import Any, Final
 
 from registry.features.mesh.settings import SETTINGS
-from registry.values.fields.decoding import (
+from registry.values.fields.decoder import (
     Converted,
     Dialect,
     Kind,

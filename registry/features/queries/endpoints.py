@@ -6,7 +6,7 @@ import re
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.agent.reading import has_view
+from registry.agent.reads import has_view
 from registry.api_objects.base import ApiObject
 from registry.errors import NoPath, Unavailable
 from registry.features.queries.access import validate_query_write
@@ -61,7 +61,7 @@ from registry.http.reads import (
     respond,
 )
 from registry.http.requests.bodies import json_body
-from registry.http.requests.caching import Headers, cache_headers, parse_cache_control
+from registry.http.requests.cache_control import Headers, cache_headers, parse_cache_control
 from registry.http.requests.params import (
     CACHE_CONTROL,
     CACHED,
@@ -96,7 +96,7 @@ from registry.http.schemas.objects import derived_from
 from registry.runtime.pacing.step_queue import take_turn
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
-from registry.values.fields.decoding import ObjectKind
+from registry.values.fields.decoder import ObjectKind
 from registry.values.health.traffic import in_weighted_order
 from registry.values.sizes.limits import validate_sizes
 from registry.values.text.durations import MILLISECOND

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.filtering import Filtered, is_anonymous
-from registry.agent import reading
+from registry.acl.filtered_results import Filtered, is_anonymous
+from registry.agent import reads
 from registry.agent.caller import Caller
 from registry.calls.base import LeaderCall
 from registry.enums import ReadMode
@@ -60,7 +60,7 @@ async def execute(
     that do not answer are skipped. With `is_cached`, the value may come from a shared cache, and
     must not be modified.
     """
-    read = reading.read_cached if is_cached else reading.read_shared
+    read = reads.read_cached if is_cached else reads.read_shared
     first = shared_form(query) if is_cached else query
     meta, _ = await read(caller, first, options)
     ran = QueryResult(meta, caller.datacenter)
@@ -75,13 +75,11 @@ async def execute(
         return await (_kept_failover if is_cached else _failover)(caller, first, options, here)
     near = query.near or found.query.service.near
     if near == "_ip" and client:
-        owners = await reading.unless_outage(
-            meta, read(caller, FindAddress(address=client), options)
-        )
+        owners = await reads.unless_outage(meta, read(caller, FindAddress(address=client), options))
         if owners and (nodes := owners.result.value.nodes):
             query = replace(query, agent_node=nodes[0])
     if near in ("_agent", "_ip") and query != first:
-        nearest = await reading.unless_outage(meta, read(caller, query, options))
+        nearest = await reads.unless_outage(meta, read(caller, query, options))
         if nearest and nearest.result.value:  # its cached result may still be None
             return QueryResult(nearest.result, caller.datacenter)
     return ran
@@ -119,12 +117,12 @@ async def _kept_failover(
 
     key = query, here.meta.value.query
     try:
-        ran, age_s = await reading.fetch_or_cached(caller, key, fetch, options)
+        ran, age_s = await reads.fetch_or_cached(caller, key, fetch, options)
     except NoPath:
         return here
     except _NoAnswer as error:
         return error.ran
-    return replace(ran, meta=reading.with_age(ran.meta, age_s))
+    return replace(ran, meta=reads.with_age(ran.meta, age_s))
 
 
 async def _failover(

@@ -1,6 +1,6 @@
 """Finds the instances of a prepared query, for names like `NAME.query.consul`."""
 
-from registry.agent import reading
+from registry.agent import reads
 from registry.agent.caller import Caller
 from registry.agent.lookups import LookupRequest, LookupResult, read_for_lookup
 from registry.errors import Rejected, Unavailable
@@ -22,7 +22,7 @@ async def find_instances(
         if ran.has_failed:
             raise Unavailable("a failover datacenter of the query does not answer")
         further = read_for_lookup(caller, HasQueriesBelow(name=request.name), options)
-        below = await reading.unless_outage(ran.meta, further)
+        below = await reads.unless_outage(ran.meta, further)
         return LookupResult(read=ran.meta, has_names_below=bool(below and below.result.value))
     is_sorted = bool(found.query.service.near) and not ran.failovers
     return LookupResult(

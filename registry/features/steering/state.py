@@ -10,7 +10,7 @@ from registry.acl.permissions import Permissions
 from registry.enums import EventAction, Resource, TimelineKind
 from registry.errors import PermissionDenied
 from registry.features.steering import storage
-from registry.features.steering.matching import Matcher
+from registry.features.steering.matcher import Matcher
 from registry.features.steering.storage import (
     DRAINS,
     WEIGHTS,

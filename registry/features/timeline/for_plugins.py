@@ -8,6 +8,7 @@ import msgspec
 from registry.agent.api.actor import Actor
 from registry.agent.api.arguments import strings
 from registry.errors import InvalidInput
+from registry.features.timeline.commands import TEXT_MAX, AddNote
 from registry.features.timeline.endpoints import KINDS, LIMIT, meaning_of, parse_id
 from registry.features.timeline.queries import (
     KEY_KINDS,
@@ -16,7 +17,6 @@ from registry.features.timeline.queries import (
     TimelinePage,
     shown_entry,
 )
-from registry.features.timeline.recording import TEXT_MAX, AddNote
 from registry.features.timeline.storage import Entry
 from registry.plugin_api import Read, TimelineEntries, TimelineEntry
 

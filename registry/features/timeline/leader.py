@@ -1,6 +1,6 @@
 """The leader's task that records its election, and each restore."""
 
-from registry.features.timeline.recording import RecordEvent
+from registry.features.timeline.commands import RecordEvent
 from registry.server.host import ReplicatedState
 from registry.state.topics import ALL
 

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.timeline import queries, recording, storage
+    from registry.features.timeline import commands, queries, storage
 
-    return [storage, recording, queries]
+    return [storage, commands, queries]
 
 
 @server_hook

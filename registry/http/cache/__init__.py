@@ -2,5 +2,5 @@
 
 Start with `responder`, which takes a read from its handler to a view, the cache or a server.
 `responses` is the cache, `table` stores its responses, and `validity` ties them to a server's
-state. `coalescing` lets identical blocking requests share one read.
+state. `coalesced_read` lets identical blocking requests share one read.
 """

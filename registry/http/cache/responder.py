@@ -1,6 +1,6 @@
 """Takes an HTTP read from its handler to a view, to the response cache, or to a server.
 
-`registry.agent.reading.route_of` chooses between a view and a server, and so decides where a
+`registry.agent.reads.route_of` chooses between a view and a server, and so decides where a
 blocking read waits. This module adds what only HTTP has: on the way to a server, identical requests
 share a cached response, or one blocking read.
 """
@@ -10,12 +10,12 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from registry.agent.reading import Route, ViewAnswer, follow_route, route_for
+from registry.agent.reads import Route, ViewAnswer, follow_route, route_for
 from registry.http.api import ApiRequest, ApiResponse, Render
-from registry.http.cache.coalescing import CoalescedRead
+from registry.http.cache.coalesced_read import CoalescedRead
 from registry.http.cache.responses import CacheableRead, ResponseCache, read_uncached, render_result
 from registry.http.cache.table import CachedResponse, CacheKey, cache_key
-from registry.http.requests.caching import cache_headers
+from registry.http.requests.cache_control import cache_headers
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.values.sizes.bounded_dict import BoundedDict
 

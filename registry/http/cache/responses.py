@@ -28,7 +28,7 @@ from registry.http.api import ApiRequest, ApiResponse, Render
 from registry.http.cache.table import CachedResponse, CacheKey, ResponseTable, cache_key, size_of
 from registry.http.cache.validity import FromState
 from registry.runtime.single_flight import SingleFlight
-from registry.server.reading.cache_validator import (
+from registry.server.reads.cache_validator import (
     invalidation_topics,
 )
 from registry.state.base import Query, ReadOptions, ReadResult

@@ -6,7 +6,7 @@ import msgspec
 
 from registry.agent.views.renderings import Renderings
 from registry.http.api import ApiResponse
-from registry.http.responses.formatting import accepts_gzip
+from registry.http.responses.encoder import accepts_gzip
 
 #: The key of a cached GET response: (raw path, raw query string without `index` and `wait`, token,
 #: whether the client accepts gzip).

@@ -7,7 +7,7 @@ import msgspec
 
 from registry.agent.views.freshness import Demand, may_answer
 from registry.http.api import LAST_CONTACT, ApiResponse, HeaderName
-from registry.server.reading.cache_validator import CacheValidator
+from registry.server.reads.cache_validator import CacheValidator
 from registry.state.base import ReadOptions
 
 _CONTACT: Final = HeaderName(LAST_CONTACT)

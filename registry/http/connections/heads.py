@@ -8,7 +8,7 @@ import httptools
 
 from registry.http.api import Head, HeaderName, HttpError
 from registry.http.dispatch.host_header import host_of
-from registry.http.responses.formatting import STATUS_LINES
+from registry.http.responses.encoder import STATUS_LINES
 from registry.values.sizes import limits
 
 Headers = list[tuple[bytes, bytes]]

@@ -21,6 +21,7 @@ from registry.http.connections import heads
 from registry.http.connections.admission import Admission
 from registry.http.connections.deadlines import Deadlines
 from registry.http.connections.exchange import Exchange
+from registry.http.connections.input_buffer import Unparsed
 from registry.http.connections.memory import (
     FIELD_BYTES,
     FREE_OBJECT_BYTES,
@@ -29,7 +30,6 @@ from registry.http.connections.memory import (
     object_bytes_of,
 )
 from registry.http.connections.output import Output
-from registry.http.connections.unparsed import Unparsed
 from registry.http.dispatch.asgi import ON_LOOPBACK
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.step_queue import call_in_turn

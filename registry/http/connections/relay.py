@@ -20,8 +20,8 @@ from registry.http.api import ApiResponse, text_response
 from registry.http.connections.memory import FREE_BYTES
 from registry.http.dispatch.asgi import decode_headers
 from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
+from registry.http.responses.encoder import encode_head
 from registry.http.responses.errors import to_response
-from registry.http.responses.formatting import encode_head
 from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.runtime.exceptions import in_own_task
 from registry.runtime.pacing.pacer import Pacer

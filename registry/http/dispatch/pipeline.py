@@ -57,8 +57,8 @@ from registry.http.reads import NOTHING_READ
 from registry.http.requests.params import PRETTY, STALE
 from registry.http.requests.query_string import NO_PARAMETERS, Parameters, parse_query
 from registry.http.requests.targets import TARGET_HEADERS, resolve
+from registry.http.responses.encoder import accepts_gzip, encode_head, format_body
 from registry.http.responses.errors import ERROR_HEADER, to_response
-from registry.http.responses.formatting import accepts_gzip, encode_head, format_body
 from registry.http.subjects import Subject, Subjects
 from registry.membership.addresses import format_address
 from registry.redaction import redact_url
@@ -66,8 +66,8 @@ from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions
-from registry.values.reporting.log_fields import LogFields
 from registry.values.sizes import limits
+from registry.values.telemetry.log_fields import LogFields
 from registry.values.text.durations import format_duration
 
 logger = logging.getLogger("registry.http")

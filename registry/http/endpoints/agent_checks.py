@@ -4,7 +4,7 @@ from functools import partial
 
 from msgspec.structs import asdict, replace
 
-from registry.acl.filtering import FilteringPermissions
+from registry.acl.filtered_results import FilteringPermissions
 from registry.agent.local.permissions import LocalPermissions
 from registry.agent.records import LocalCheck
 from registry.config.definition_reader import read_check

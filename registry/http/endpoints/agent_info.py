@@ -15,7 +15,7 @@ from typing import Any, TypedDict
 import msgspec
 
 from registry import REVISION
-from registry.acl.filtering import FilteringPermissions
+from registry.acl.filtered_results import FilteringPermissions
 from registry.acl.permissions import READ_ALL
 from registry.agent.acl.tokens import KINDS, OLD_KINDS
 from registry.agent.facade import AgentFacade

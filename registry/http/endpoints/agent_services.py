@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from registry.acl.filtering import FilteringPermissions
+from registry.acl.filtered_results import FilteringPermissions
 from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.local.anti_entropy import catalog_service
 from registry.agent.local.permissions import LocalPermissions

@@ -21,7 +21,7 @@ from registry.http.reads import (
     valid_filter,
 )
 from registry.http.requests.bodies import json_body
-from registry.http.requests.caching import fetch_or_cached
+from registry.http.requests.cache_control import fetch_or_cached
 from registry.http.requests.params import (
     CACHED,
     CONSISTENCY,
@@ -59,8 +59,8 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.runtime.background import Throttle, in_background
-from registry.server.reading.filters import CompiledFilter
-from registry.server.reading.paged_cache import summaries_of
+from registry.server.reads.filters import CompiledFilter
+from registry.server.reads.paged_cache import summaries_of
 from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
     ListInstances,

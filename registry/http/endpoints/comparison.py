@@ -10,7 +10,7 @@ from registry.http.operations import Parameter
 from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
-from registry.server.digests.verdicts import Comparison, ServerVerdict
+from registry.server.digests.results import Comparison, ServerVerdict
 from registry.values.text.times import time_text
 
 routes = Routes()

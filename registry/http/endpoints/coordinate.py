@@ -21,7 +21,7 @@ from registry.state.catalog.coordinates import (
     UpdateCoordinates,
 )
 from registry.values.coordinates import DIMENSIONS, Coordinate
-from registry.values.fields.decoding import ListKind, ObjectKind
+from registry.values.fields.decoder import ListKind, ObjectKind
 
 routes = Routes(is_namespaced=True)
 

@@ -5,7 +5,7 @@ import uuid
 
 import msgspec
 
-from registry.acl.filtering import FilteringPermissions
+from registry.acl.filtered_results import FilteringPermissions
 from registry.agent.acl.revocation import until_permissions_change
 from registry.agent.gossip.events import AgentEvent, fire_elsewhere
 from registry.api_objects.base import ApiObject

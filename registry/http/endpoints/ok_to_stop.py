@@ -3,8 +3,8 @@
 import time
 
 from registry.agent.caller import Caller
-from registry.agent.self_checks.asking import read_findings
-from registry.agent.self_checks.trial_start import Trial, ask_for_trial
+from registry.agent.self_checks.dry_run_start import Trial, ask_for_trial
+from registry.agent.self_checks.findings_reader import read_findings
 from registry.api_objects.operator import VerdictObject
 from registry.calls.cluster import AutopilotCall, AutopilotReport
 from registry.calls.syncs import StartObstaclesCall

@@ -1,6 +1,6 @@
 """`/v1/operator/findings`: what the registry finds when it checks itself."""
 
-from registry.agent.self_checks.asking import read_findings
+from registry.agent.self_checks.findings_reader import read_findings
 from registry.api_objects.base import ApiObject
 from registry.http.api import ApiRequest, Routes
 from registry.http.requests.params import DATACENTER

@@ -25,7 +25,7 @@ from registry.state.sessions import (
     SessionRenew,
     SessionsOfNode,
 )
-from registry.values.fields.decoding import ListKind, ObjectKind
+from registry.values.fields.decoder import ListKind, ObjectKind
 from registry.values.session import DELETE, RELEASE, TTL_NS_MAX, ServiceCheck, Session
 from registry.values.text.durations import format_duration, parse_duration
 from registry.values.text.uuids import loose_uuid_error

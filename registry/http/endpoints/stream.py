@@ -14,9 +14,9 @@ To resume, a client sends the last id (`Last-Event-ID`, as browsers do) to any s
 changes since then. If the server no longer knows them, it resets the topic. The second part of the
 id identifies the cluster, because each cluster has its own indexes.
 
-The server reports which items have changed (`registry.state.recent`), and the stream reads them.
-Changes in quick succession are merged: only the latest value is sent. So a slow client gets fewer
-events, and nothing is queued for it.
+The server reports which items have changed (`registry.state.recent_changes`), and the stream reads
+them. Changes in quick succession are merged: only the latest value is sent. So a slow client gets
+fewer events, and nothing is queued for it.
 
 With `?stale`, any server answers from its own state, also without a leader.
 
@@ -40,13 +40,13 @@ from registry.http.operations import TEXT, ErrorResponse, Parameter, SuccessResp
 from registry.http.reads import ask
 from registry.http.requests.params import CONSISTENCY, DATACENTER, INDEX
 from registry.http.requests.targets import validate_datacenter
-from registry.http.responses.formatting import batches
+from registry.http.responses.encoder import batches
 from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.state.base import Query
 from registry.state.kv import KvGet
 from registry.state.pages import Pages
-from registry.state.recent import Followed
+from registry.state.recent_changes import Followed
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.values.sizes import limits
 

@@ -15,7 +15,7 @@ from registry.http.endpoints.kv import entry_json, key_json
 from registry.http.endpoints.session import session_object
 from registry.http.schemas.catalog_objects import check_object, instance_object
 from registry.http.schemas.overviews import node_object, summary_json
-from registry.state import recent
+from registry.state import recent_changes
 from registry.state.base import Query
 from registry.state.catalog.health import (
     ANY_STATE,
@@ -49,7 +49,7 @@ Feed = Callable[[ApiRequest, int | None], AsyncIterator[tuple[int, Item]]]
 class TopicKind(NamedTuple):
     """A kind of topic. The query `everything` reads all its items, and `one` a single item."""
 
-    followed: recent.RecentKind
+    followed: recent_changes.RecentKind
     everything: Callable[[str], Query]
     one: Callable[[str], Query]
     show: TopicView
@@ -190,7 +190,7 @@ class FollowedFeed(NamedTuple):
 
     json: bytes
     read: Feed
-    part: recent.Followed
+    part: recent_changes.Followed
 
 
 class FollowedTopic(NamedTuple):
@@ -199,7 +199,7 @@ class FollowedTopic(NamedTuple):
     json: bytes  # the topic's name as the client wrote it, encoded as JSON
     kind: TopicKind
     name: str
-    part: recent.Followed
+    part: recent_changes.Followed
 
     @classmethod
     def parse(cls, text: str) -> FollowedTopic | None:
@@ -208,4 +208,6 @@ class FollowedTopic(NamedTuple):
         kind = (NAMED if colon else WHOLE).get(word)
         if kind is None or (colon and not name and kind.followed != "prefix"):
             return None
-        return cls(encode_json(text), kind, name, recent.Followed(kind.followed, name.encode()))
+        return cls(
+            encode_json(text), kind, name, recent_changes.Followed(kind.followed, name.encode())
+        )

@@ -71,7 +71,7 @@ from registry.state.txn import (
     is_write,
 )
 from registry.values.catalog import Check, Node, Service
-from registry.values.fields.decoding import Converted, ObjectKind
+from registry.values.fields.decoder import Converted, ObjectKind
 from registry.values.text.durations import MILLISECOND
 
 routes = Routes(is_namespaced=True)

@@ -1,10 +1,10 @@
-"""The errors of `?filter=` (`registry.server.reading.filters`) as HTTP statuses."""
+"""The errors of `?filter=` (`registry.server.reads.filters`) as HTTP statuses."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from registry.http.api import HttpError
-from registry.server.reading.filters import FilterTooLarge, InvalidFilter
+from registry.server.reads.filters import FilterTooLarge, InvalidFilter
 
 TOO_LARGE = "Bad request: the filter expression is too large"
 

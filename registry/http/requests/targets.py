@@ -20,7 +20,7 @@ from registry.config.definition_rules import fits_dns
 from registry.enums import Access, ReadMode, Resource
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import Operation, Parameter
-from registry.http.requests.caching import parse_cache_control
+from registry.http.requests.cache_control import parse_cache_control
 from registry.http.requests.params import (
     ABSENT,
     CACHE_CONTROL,

@@ -1,10 +1,10 @@
 """Encodes the rows of a read as a JSON array without blocking the event loop.
 
-A row or page that the server caches (`list_cache` and `paged_cache` in `registry.server.reading`)
+A row or page that the server caches (`list_cache` and `paged_cache` in `registry.server.reads`)
 is encoded only once, and judged only once by a filter that repeats.
 
 `Pages` are encoded in the background. Each page becomes a JSON array of its own.
-`registry.http.responses.formatting` joins them when it formats and compresses the response.
+`registry.http.responses.encoder` joins them when it formats and compresses the response.
 """
 
 import asyncio
@@ -16,12 +16,12 @@ from itertools import compress
 from typing import Any, Final
 
 from registry.http.api import ApiResponse, encode_json
-from registry.http.responses.formatting import SharedPiece
+from registry.http.responses.encoder import SharedPiece
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.pacing.admission import run_long
-from registry.server.reading.filters import CompiledFilter
-from registry.server.reading.list_cache import CachedRow, SharedRows
-from registry.server.reading.paged_cache import SharedPages, summaries_of
+from registry.server.reads.filters import CompiledFilter
+from registry.server.reads.list_cache import CachedRow, SharedRows
+from registry.server.reads.paged_cache import SharedPages, summaries_of
 from registry.state.pages import Pages
 
 #: How long a list is encoded before other tasks may run.

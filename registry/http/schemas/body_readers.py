@@ -3,7 +3,7 @@
 `fields_of` derives a record's table of fields from its annotations. Callers list only the fields
 that the API names or parses differently. Field names are case-insensitive, and unknown fields are
 rejected with Consul's texts. The handler adds the prefix `Request decode failed: `. The JSON
-schemas come from the same kinds (`registry.values.fields.decoding`), so the API document always
+schemas come from the same kinds (`registry.values.fields.decoder`), so the API document always
 matches the code.
 """
 
@@ -23,7 +23,7 @@ from registry.values.acl import TemplateVariables
 from registry.values.fields.absent_features import absence_reason, is_absent
 from registry.values.fields.annotations import struct_fields
 from registry.values.fields.bounds import Unsigned
-from registry.values.fields.decoding import (
+from registry.values.fields.decoder import (
     Converted,
     Dialect,
     Kind,

@@ -17,7 +17,7 @@ from registry.http.schemas.body_readers import (
 from registry.http.schemas.mesh_bodies import CONNECT_KIND, PROXY_KIND
 from registry.state.catalog.commands import Deregister, Register
 from registry.values.catalog import Check, CheckSpec, Locality, Node, Service, ServicePort
-from registry.values.fields.decoding import ListKind, Member, ObjectKind
+from registry.values.fields.decoder import ListKind, Member, ObjectKind
 
 _LOCALITY_KIND = unless_empty(Locality)
 NODE_KIND = record(Node, locality=_LOCALITY_KIND)

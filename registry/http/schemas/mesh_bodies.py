@@ -3,7 +3,7 @@
 from typing import Final
 
 from registry.http.schemas.body_readers import anything, flag, integer, text
-from registry.values.fields.decoding import Kind, ListKind, MapKind, Member, ObjectKind
+from registry.values.fields.decoder import Kind, ListKind, MapKind, Member, ObjectKind
 from registry.values.proxy_settings import PROXY_SETTINGS, folded
 
 _LEAVES: Final = {"text": text, "int": integer, "bool": flag, "any": anything}

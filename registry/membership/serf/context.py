@@ -18,7 +18,7 @@ from registry.membership.serf.values import (
 )
 from registry.membership.settings import PoolSettings
 from registry.membership.swim.crypto import Keyring
-from registry.values.reporting.log_fields import LogFields
+from registry.values.telemetry.log_fields import LogFields
 
 
 class SwimLayer(Protocol):

@@ -5,7 +5,7 @@ by incarnation. `SerfCore` does no I/O: messages and time come in through method
 returns the effects. It calls SWIM through `SwimLayer`, and SWIM calls it as its `Delegate`.
 
 Each part has its file: `member_table` holds the members, `intents` handles their joins and leaves,
-`events` user events, and `queries` queries. `leaving` and `gone_members` do the work that takes
+`events` user events, and `queries` queries. `leave` and `gone_members` do the work that takes
 time, and `clusters` keeps other clusters out. They share a `SerfContext`.
 
 Source: gossip.md, section 8.
@@ -24,7 +24,7 @@ from registry.membership.serf.coordinate import CoordinateClient
 from registry.membership.serf.events import EventHandling
 from registry.membership.serf.gone_members import GoneMembers
 from registry.membership.serf.intents import IntentHandling
-from registry.membership.serf.leaving import Leaving
+from registry.membership.serf.leave import Leaving
 from registry.membership.serf.member_table import member_of, possible_servers
 from registry.membership.serf.messages import (
     EventSlot,

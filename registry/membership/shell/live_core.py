@@ -16,7 +16,7 @@ from registry.membership.serf.context import SerfContext
 from registry.membership.serf.core import SerfCore
 from registry.membership.serf.snapshot import SnapshotLog, SnapshotState
 from registry.membership.settings import PoolSettings
-from registry.membership.shell.measuring import PoolMetrics
+from registry.membership.shell.metrics import PoolMetrics
 from registry.membership.swim.core import SwimCore
 from registry.membership.swim.crypto import Keyring
 

@@ -19,12 +19,12 @@ from registry.errors import Overloaded, RemoteProtocolError
 from registry.membership.addresses import Address, format_address
 from registry.membership.interfaces import STREAMS_MAX, OpenStream, StreamContent
 from registry.membership.shell.live_core import LiveCore, now_ms
-from registry.membership.shell.measuring import PoolMetrics
+from registry.membership.shell.metrics import PoolMetrics
 from registry.membership.swim.exchange import validate_reply
-from registry.membership.swim.stream_reading import LongMessage, NoReply, StreamBuffer, StreamResult
+from registry.membership.swim.stream_reader import LongMessage, NoReply, StreamBuffer, StreamResult
 from registry.membership.swim.wire import Ping, PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
-from registry.runtime.pacing.input_turns import InputTurns
+from registry.runtime.pacing.input_slices import InputTurns
 from registry.runtime.shares import (
     Budget,
     Claim,

@@ -27,9 +27,9 @@ from registry.membership.swim.packets import (
     COMPOUND_PARTS_MAX,
     GossipEnvelope,
 )
-from registry.membership.swim.stream_reading import StreamResult
+from registry.membership.swim.stream_reader import StreamResult
 from registry.membership.swim.wire import Encodable, NodeState, encode, encode_user
-from registry.values.reporting.log_fields import LogFields
+from registry.values.telemetry.log_fields import LogFields
 
 #: Packets get a checksum if the receiver's `protocol_max` is at least this.
 _CRC_SINCE = 5

@@ -29,7 +29,7 @@ from registry.membership.swim.packets import GossipEnvelope
 from registry.membership.swim.precedence import Precedence
 from registry.membership.swim.probe import Prober
 from registry.membership.swim.relay import Relays
-from registry.membership.swim.stream_reading import StreamResult, read_stream
+from registry.membership.swim.stream_reader import StreamResult, read_stream
 from registry.membership.swim.wire import (
     META_BYTES_MAX,
     STREAM_BYTES_MAX,

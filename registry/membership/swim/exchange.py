@@ -26,7 +26,7 @@ from registry.membership.interfaces import JoinFinished, JoinUnconfirmed, Stream
 from registry.membership.swim.context import SMALL_POOL_NODES, Measured, SwimContext
 from registry.membership.swim.packets import OuterLayerError
 from registry.membership.swim.precedence import Precedence
-from registry.membership.swim.stream_reading import StreamResult
+from registry.membership.swim.stream_reader import StreamResult
 from registry.membership.swim.wire import (
     Ack,
     Alive,

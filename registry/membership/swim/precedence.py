@@ -34,7 +34,7 @@ from registry.membership.swim.wire import (
     SwimNode,
     encode,
 )
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 _INCARNATIONS = 1 << 32
 

@@ -43,7 +43,7 @@ from registry.membership.swim.awareness import Awareness
 from registry.membership.swim.context import SMALL_POOL_NODES, Measured, SwimContext
 from registry.membership.swim.members import NodeEntry
 from registry.membership.swim.precedence import Precedence
-from registry.membership.swim.stream_reading import NoReply, StreamResult
+from registry.membership.swim.stream_reader import NoReply, StreamResult
 from registry.membership.swim.wire import (
     Ack,
     IndirectPing,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from registry.raft.messages import Entry
 from registry.raft.shell.inbox import Inbox
-from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
+from registry.raft.shell.metrics import RaftMetrics, elapsed_ms
 from registry.raft.shell.parts import Machine
 from registry.raft.shell.requests import Proposals, WaitingReads
 from registry.raft.shell.state import ShellState

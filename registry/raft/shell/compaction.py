@@ -35,13 +35,13 @@ from registry.raft.messages import AnyMessage, SnapshotMeta, SnapshotReply
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.leader_snapshots import LeaderSnapshots, throttled
-from registry.raft.shell.measuring import elapsed_ms
+from registry.raft.shell.metrics import elapsed_ms
 from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.snapshot_transfer import Receiving
 from registry.raft.shell.state import ShellState
-from registry.raft.shell.streaming import Receiving
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.storage.store import Staged
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")
 

@@ -80,8 +80,9 @@ class ServerIdentity(msgspec.Struct, frozen=True, array_like=True):
 class TrustedStart(msgspec.Struct, frozen=True, array_like=True):
     """Recorded at startup, so that a later start can tell whether the directory is a copy.
 
-    `born_at` is the data directory's creation time (see `registry.storage.birth`), 0 if unknown.
-    This server votes only for candidates whose log reaches `vote_floor` (`RaftCore.resume`).
+    `born_at` is the data directory's creation time (see `registry.storage.birth_time`), 0 if
+    unknown. This server votes only for candidates whose log reaches `vote_floor`
+    (`RaftCore.resume`).
     """
 
     born_at: int = 0

@@ -20,16 +20,16 @@ from registry.raft.messages import AnyMessage, Configuration, Entry, EntryKind, 
 from registry.raft.ready import RaftRole
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
-from registry.raft.shell.cross_era import CrossEraMessages
+from registry.raft.shell.cross_generation import CrossEraMessages
 from registry.raft.shell.disk import DiskLog
-from registry.raft.shell.engine.ownership.founding import has_cluster
-from registry.raft.shell.era_switch import EraSwitch
-from registry.raft.shell.eras import EraWork
+from registry.raft.shell.engine.ownership.bootstrap import has_cluster
 from registry.raft.shell.freshness import Freshness
+from registry.raft.shell.generation_switch import EraSwitch
+from registry.raft.shell.generation_task import EraWork
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
 from registry.raft.shell.loop import RaftLoop
-from registry.raft.shell.measuring import RaftMetrics, elapsed_ms
+from registry.raft.shell.metrics import RaftMetrics, elapsed_ms
 from registry.raft.shell.parts import (
     LocalNode,
     Machine,
@@ -47,8 +47,8 @@ from registry.raft.shell.state import ShellState
 from registry.raft.shell.transitions import Transitions
 from registry.runtime.log_limiter import LogLimiter
 from registry.storage.store import Store
-from registry.values.reporting.recorder import NullRecorder, Recorder
 from registry.values.sizes.value_room import HOW_TO_RAISE
+from registry.values.telemetry.recorder import NullRecorder, Recorder
 
 logger = logging.getLogger("registry.raft")
 

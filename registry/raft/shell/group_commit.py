@@ -26,7 +26,7 @@ from registry.raft.core import RaftCore
 from registry.raft.messages import SnapshotMeta
 from registry.raft.ready import Ready
 from registry.raft.shell.compaction import Compaction
-from registry.raft.shell.measuring import elapsed_ms
+from registry.raft.shell.metrics import elapsed_ms
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import wait_despite_cancellation
 

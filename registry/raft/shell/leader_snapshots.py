@@ -26,9 +26,9 @@ from registry.raft.messages import (
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
+from registry.raft.shell.snapshot_transfer import Sending
 from registry.raft.shell.snapshots import new_snapshot_id, write_snapshot
-from registry.raft.shell.streaming import Sending
-from registry.values.reporting.recorder import timed
+from registry.values.telemetry.recorder import timed
 
 logger = logging.getLogger("registry.raft")
 

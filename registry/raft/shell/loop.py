@@ -11,8 +11,8 @@ Input waits in `inbox` and `requests` for the next step. `group_commit` syncs th
 explains why no answer waits for a sync of the state (R-7).
 
 On a log engine the core is an `ExternalLogCore` (`registry.raft.external_log`), which has the same
-inputs and the same `Ready`. `eras` runs the calls to the engine, and `era_switch` replaces
-the core after a migration.
+inputs and the same `Ready`. `generation_task` runs the calls to the engine, and `generation_switch`
+replaces the core after a migration.
 """
 
 import asyncio
@@ -27,12 +27,12 @@ from registry.raft.messages import AnyMessage, LogQuestion, LogReport, Probe, Se
 from registry.raft.ready import Ready
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
-from registry.raft.shell.era_switch import EraSwitch
-from registry.raft.shell.eras import EraWork
 from registry.raft.shell.freshness import Freshness
+from registry.raft.shell.generation_switch import EraSwitch
+from registry.raft.shell.generation_task import EraWork
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
-from registry.raft.shell.measuring import RaftMetrics
+from registry.raft.shell.metrics import RaftMetrics
 from registry.raft.shell.parts import Transport
 from registry.raft.shell.reports import FollowerView
 from registry.raft.shell.requests import Proposals, WaitingReads

@@ -15,7 +15,7 @@ from registry.raft.shell.settings import RaftSettings
 from registry.raft.shell.snapshots import SnapshotStore
 from registry.runtime.background import Throttle
 from registry.storage.store import Snapshot, Staged, Store
-from registry.values.reporting.recorder import NullRecorder, Recorder
+from registry.values.telemetry.recorder import NullRecorder, Recorder
 
 
 class Machine(Protocol):
@@ -88,7 +88,7 @@ class LocalNode:
     #: Whether any agent answers this server's gossip probes.
     has_gossip: Callable[[], bool] = lambda: False
     address: str = ""  # "ip:port" of its RPC listener
-    #: When the server's data directory was created (`registry.storage.birth`).
+    #: When the server's data directory was created (`registry.storage.birth_time`).
     born_at: int = 0
     cluster_name: str = "dc1"
 

@@ -12,7 +12,7 @@ from registry.raft.membership import voter_ids
 from registry.raft.messages import Configuration, EngineCondition, VotingRole
 from registry.raft.progress import ProgressState
 from registry.raft.ready import RaftRole
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 if TYPE_CHECKING:  # client agents read these reports, and do not load the cores
     from registry.raft.core import RaftCore

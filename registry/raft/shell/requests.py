@@ -15,7 +15,7 @@ from registry.errors import NotLeader, OutcomeUnknown, Overloaded, Rejected, Una
 from registry.raft.core import RaftCore
 from registry.raft.messages import Entry, EntryKind
 from registry.raft.ready import RaftRole, Ready
-from registry.raft.shell.measuring import RaftMetrics
+from registry.raft.shell.metrics import RaftMetrics
 from registry.raft.shell.settings import RaftSettings
 
 #: A group of proposals is appended at once when it reaches this count or this size.

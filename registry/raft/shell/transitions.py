@@ -8,12 +8,12 @@ from registry.errors import NotLeader
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.compaction import Compaction
-from registry.raft.shell.eras import EraWork
-from registry.raft.shell.measuring import RaftMetrics
+from registry.raft.shell.generation_task import EraWork
+from registry.raft.shell.metrics import RaftMetrics
 from registry.raft.shell.parts import Transport
 from registry.raft.shell.requests import Proposals, Waiters, WaitingReads
 from registry.raft.shell.state import ShellState
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.raft")
 

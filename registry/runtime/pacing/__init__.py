@@ -3,7 +3,7 @@
 Choose by what is known about the work:
 
 - `admission`: new requests, which may be refused. Each urgency gets 4 ms per iteration.
-- `input_turns`: received bytes, whose cost is measured. Each port gets 4 ms per iteration.
+- `input_slices`: received bytes, whose cost is measured. Each port gets 4 ms per iteration.
 - `bursts`: many short calls that must all run, in order. 64 run per iteration.
 - `backlog`: items that may be added twice, or withdrawn, while they wait.
 - `pacer`: coroutines of unknown cost. Together they get 3 ms per iteration.

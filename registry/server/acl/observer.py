@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from registry.acl.observing import ObservingPermissions
+from registry.acl.observe_mode import ObservingPermissions
 from registry.acl.permissions import Decision, Permission, Permissions
 from registry.acl.usage import NAME_BYTES_MAX, RecordingPermissions, UsageLog
 from registry.runtime.log_limiter import LogLimiter

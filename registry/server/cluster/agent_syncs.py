@@ -59,13 +59,13 @@ from registry.state.catalog.records import (
     services_of_node,
 )
 from registry.state.data_loss import last_loss
-from registry.state.recent import LEADERSHIP
+from registry.state.recent_changes import LEADERSHIP
 from registry.storage.store import Reader
 from registry.values.catalog import Check
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.publisher import Publisher
 from registry.values.sizes import limits
 from registry.values.steering import is_drain
+from registry.values.telemetry.publisher import Publisher
 
 #: If a reporting agent's node is not in the catalog, the answer waits this long for it to be added.
 NODE_WAIT_S = 1.0

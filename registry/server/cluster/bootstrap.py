@@ -41,7 +41,7 @@ from registry.calls.cluster import PeersAnswer
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.raft.messages import Configuration, Era, Peer, VotingRole
 from registry.runtime.tasks import is_set_within, task_group
-from registry.server.cluster.seeding import SEED_TERM, is_seeded
+from registry.server.cluster.seed import SEED_TERM, is_seeded
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import ServerMember
 from registry.values.members import MemberStatus
@@ -60,7 +60,7 @@ STAGGER_S = 0.3
 #: How many times a server of a new cluster campaigns before its election timeout is over.
 CAMPAIGNS = 4
 
-#: Like `CAMPAIGNS`, for the one server that starts a cluster with imported data (`seeding`). It
+#: Like `CAMPAIGNS`, for the one server that starts a cluster with imported data (`seed`). It
 #: needs more attempts, because the other servers start later.
 SEEDED_CAMPAIGNS = 30
 

@@ -1,7 +1,7 @@
 """The file that lists the servers which a manual recovery has left out, or has moved.
 
 They are in neither the new Raft configuration nor, after a long outage, in gossip. With this list,
-the recovered leader still finds a leader among them (`registry.server.cluster.rivals`).
+the recovered leader still finds a leader among them (`registry.server.cluster.split_brain`).
 """
 
 import logging

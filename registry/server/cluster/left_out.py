@@ -31,7 +31,7 @@ from registry.raft.ready import RoleChange
 from registry.runtime.private_files import replace_private_file, sync_directory
 from registry.runtime.tasks import task_group
 from registry.server.cluster.bootstrap import Inquiry, peers_answer
-from registry.server.cluster.sides import how_to_keep, is_of_other_side, sides_of
+from registry.server.cluster.split_brain_sides import how_to_keep, is_of_other_side, sides_of
 
 logger = logging.getLogger("registry.server.recovery")
 

@@ -31,7 +31,7 @@ from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import MemberPool
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.server.reconcile")
 

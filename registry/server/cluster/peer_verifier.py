@@ -26,10 +26,10 @@ from registry.rpc.security import RpcSecurity
 from registry.rpc.stream import Hello
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import task_group
-from registry.server.cluster.sides import is_of_other_side
+from registry.server.cluster.split_brain_sides import is_of_other_side
 from registry.server.consensus import ClusterConsensus
-from registry.values.reporting.publisher import Publisher
 from registry.values.sizes.bounded_dict import BoundedDict
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.server.reconcile")
 

@@ -58,7 +58,7 @@ from registry.state.topics import ALL
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL, PASSING, SERF_CHECK_ID, Check, Node, Service, Weights
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.recorder import NullRecorder, Recorder, timed
+from registry.values.telemetry.recorder import NullRecorder, Recorder, timed
 
 logger = logging.getLogger("registry.server.reconcile")
 

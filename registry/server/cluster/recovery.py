@@ -14,8 +14,8 @@ write that was never acknowledged may appear.
 The servers that are left out still have the old list, and could outvote the recovered servers. So
 the cluster gets a new id, computed from the old id and the list: all survivors compute the same id,
 and ignore every other server until it is wiped (R-60). `needless_recovery` calls the recovery off
-if those servers have a leader, `left_out` keeps them from starting afterwards, and `rivals` pauses
-the writes if there are two leaders all the same.
+if those servers have a leader, `left_out` keeps them from starting afterwards, and `split_brain`
+pauses the writes if there are two leaders all the same.
 
 Survivors whose logs have diverged cannot both be right: a server whose entries contradict
 the leader's log stops, and must be wiped too.
@@ -48,7 +48,7 @@ from registry.raft.shell.parts import Machine
 from registry.raft.shell.snapshots import FileSnapshots
 from registry.runtime.private_files import make_private_directory, remove_tree
 from registry.server.cluster.former_servers import add_former_servers, read_former_servers
-from registry.server.cluster.seeding import lacks_seed
+from registry.server.cluster.seed import lacks_seed
 from registry.state.indexes import APPLIED
 from registry.storage.keys import decode_u64
 from registry.storage.store import Store

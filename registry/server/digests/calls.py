@@ -5,7 +5,7 @@ from typing import Final
 import msgspec
 
 from registry.calls.base import Call, LeaderCall
-from registry.server.digests.verdicts import Comparison, Findings, ServerVerdict
+from registry.server.digests.results import Comparison, Findings, ServerVerdict
 from registry.state.acl.declarations import needs
 
 #: How long a call waits for long work before it answers with the progress.

@@ -36,7 +36,7 @@ from registry.server.digests.calls import (
     ReportCall,
 )
 from registry.server.digests.local import LocalDigests
-from registry.server.digests.verdicts import (
+from registry.server.digests.results import (
     Comparison,
     Digests,
     Findings,

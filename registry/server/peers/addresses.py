@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from registry.raft.messages import Configuration
 from registry.server.peers.members import ServerMember, server_of
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.server")
 

@@ -17,7 +17,7 @@ from registry.raft.messages import Peer
 from registry.state.level import FEATURE_LEVEL
 from registry.values.fields.levels import Need
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 
 class ServerMember(ServerTags, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from registry.errors import ConfigError
 from registry.membership.addresses import format_address
-from registry.rpc.foreign import FindProtocol
+from registry.rpc.other_protocols import FindProtocol
 from registry.rpc.pool import Pool, RpcPoolSettings, hello_error
 from registry.rpc.server import RpcServer
 from registry.rpc.settings import RpcServerSettings
@@ -21,8 +21,8 @@ from registry.server.peers.peer_authenticator import PeerAuthenticator
 from registry.server.peers.raft_transport import IsForeign, RpcTransport, wrong_server
 from registry.state.level import announced_level
 from registry.values.members import Member, MemberStatus
-from registry.values.reporting.publisher import Publisher
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.publisher import Publisher
+from registry.values.telemetry.recorder import Recorder
 
 #: The longest pause between attempts to reach a Raft peer. After a partition, a server is cut off
 #: until it is dialled again, even if gossip never missed it. There are few peers, so frequent

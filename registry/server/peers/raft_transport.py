@@ -32,7 +32,7 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.peers.addresses import AddressBook
 from registry.server.peers.peer_authenticator import Nonces
-from registry.values.reporting.publisher import Publisher
+from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.server.raft")
 

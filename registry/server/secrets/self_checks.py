@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from registry.server.secrets.trials import KeyTrials
+from registry.server.secrets.decryption_checks import KeyTrials
 from registry.values.findings import Finding
 
 #: Time limit for each server. A slower server is left out here, and reported by another check.

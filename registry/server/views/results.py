@@ -17,20 +17,20 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from registry.acl.filtering import is_anonymous
+from registry.acl.filtered_results import is_anonymous
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, PermissionDenied, RegistryError
 from registry.runtime.pacing.backlog import Backlog
 from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import ResolvedToken
-from registry.server.reading.reads import Reads
+from registry.server.reads.read_runner import Reads
 from registry.server.views.history import History
 from registry.server.views.rows import Content, Edit, content_of, edits_between, view_topics
 from registry.state.base import Query
 from registry.state.machine import StateMachine, encode_query
 from registry.state.topics import Topic, TopicIndex
-from registry.values.reporting.recorder import Recorder
+from registry.values.telemetry.recorder import Recorder
 
 logger = logging.getLogger("registry.server")
 

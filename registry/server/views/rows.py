@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.errors import RegistryError
 from registry.runtime.background import in_background
-from registry.server.reading.cache_validator import invalidation_topics
+from registry.server.reads.cache_validator import invalidation_topics
 from registry.state.base import Query, ReadResult
 from registry.state.pages import Pages
 from registry.state.results import result_type

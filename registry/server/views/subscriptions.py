@@ -26,7 +26,7 @@ from registry.runtime.shares import Budget, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.consensus import Consensus
-from registry.server.reading.reads import Reads
+from registry.server.reads.read_runner import Reads
 from registry.server.views.history import pieces, size_of
 from registry.server.views.messages import (
     FOLLOWS_MAX,
@@ -49,11 +49,11 @@ from registry.state.acl.tables import acl_index
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.records import COMPLETE_TOPIC, get_check
 from registry.state.machine import StateMachine, decode_query
-from registry.state.recent import LEADERSHIP
+from registry.state.recent_changes import LEADERSHIP
 from registry.state.topics import ALL, Topic
 from registry.values.catalog import PASSING, SERF_CHECK_ID
-from registry.values.reporting.recorder import Recorder
 from registry.values.sizes import limits
+from registry.values.telemetry.recorder import Recorder
 
 #: Memory limit of all results and subscriptions. When it is reached, the largest user loses views.
 BYTES_MAX: Final = 256 << 20

@@ -18,9 +18,9 @@ from registry.agent.roles.base import AgentRole
 from registry.agent.roles.client import ClientRole
 from registry.agent.roles.server import ServerRole
 from registry.agent.views.view import Views
-from registry.config.finalize import HostFacts
+from registry.config.final_config import HostFacts
 from registry.config.flags import AgentFlags
-from registry.config.loading import load_flags
+from registry.config.loader import load_flags
 from registry.errors import LeftOut, RegistryError, StorageError
 from registry.http.front_ends import front_ends
 from registry.plugins import Plugins
@@ -32,7 +32,7 @@ from registry.raft.shell.driver import RaftDriver
 from registry.server.cluster.autopilot import Removal
 from registry.server.rpc_handlers import ClusterHandlers
 from registry.server.server import Server
-from registry.testing.serving import builtin_plugins
+from registry.testing.api_server import builtin_plugins
 from registry.values.members import MemberStatus
 from simulation.cluster import plugin
 from simulation.cluster.consensus import core_state

@@ -16,7 +16,7 @@ from registry.features.acl.state.policies import SetPolicy, SetRole
 from registry.features.acl.state.tokens import CreateToken
 from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.store.commits import Commit
-from registry.features.kv.versions.recording import SetVersioning, TidyVersions
+from registry.features.kv.versions.commands import SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry

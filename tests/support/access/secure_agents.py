@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from registry.agent.encryption.rules import security_rules
-from registry.config.finalize import with_tls_defaults
+from registry.config.final_config import with_tls_defaults
 from registry.config.former_names import with_new_names
-from registry.config.merging import overlaid
+from registry.config.merge import overlaid
 from registry.config.values import AgentConfig
 from registry.rpc.connection import Connection, dial
 from registry.rpc.security import RpcSecurity

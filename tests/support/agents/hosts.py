@@ -23,14 +23,14 @@ from registry.server.peers.members import MemberPool
 from registry.server.peers.network import NetworkSettings
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.level import announced_level
 from registry.state.machine import StateMachine
 from registry.storage.store import Store
-from registry.testing.serving import shared_builtin_plugins
+from registry.testing.api_server import shared_builtin_plugins
 from registry.values.encryption.gossip_keys import PoolKeys
 from registry.values.members import Member
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.gossip.pool import DATACENTER, FakePool
 
 #: For peers in one process. They close their sockets when they end, and are silent only in a stall.

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from registry.raft.messages import Entry, EntryKind
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
 from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
 from registry.state.backup.rows import BadRow, RowReader

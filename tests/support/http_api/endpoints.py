@@ -2,7 +2,7 @@
 
 from registry.http import app
 from registry.http.extensions import http_hook
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 
 _agent = make_facade()
 

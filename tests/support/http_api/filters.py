@@ -1,7 +1,7 @@
 """Compiles filters without an event loop."""
 
 from registry.http.requests.filter import filter_errors
-from registry.server.reading.filters import Predicate, compile_expression
+from registry.server.reads.filters import Predicate, compile_expression
 
 
 def compile_filter(expression: str, kind: type) -> Predicate:

@@ -9,8 +9,8 @@ import httpx
 import pytest
 
 from registry.http.server import HttpServer
+from registry.testing.api_server import make_facade, serving
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade, serving
 
 
 @pytest.fixture

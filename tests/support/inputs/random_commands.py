@@ -23,12 +23,12 @@ from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STA
 from registry.features.appconfig.store.commits import Commit
 from registry.features.appconfig.store.objects import OBJECTS
 from registry.features.appconfig.store.revisions import Override
-from registry.features.kv.versions.recording import (
+from registry.features.kv.versions.commands import (
     PurgeVersions,
     SetVersioning,
     TidyVersions,
 )
-from registry.features.kv.versions.restoring import RestoreKeys
+from registry.features.kv.versions.restore_keys import RestoreKeys
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import DeregisterLease, ExpireLeases, RegisterLease, RenewLease
 from registry.features.mesh.entries import DeleteConfigEntry, SetConfigEntry
@@ -40,7 +40,7 @@ from registry.features.queries.definitions import (
 )
 from registry.features.queries.state import CreateQuery, DeleteQuery, UpdateQuery
 from registry.features.steering.state import EndDrain, ExpireDrain, SetDrain, SetWeight
-from registry.features.timeline.recording import AddNote, RecordEvent
+from registry.features.timeline.commands import AddNote, RecordEvent
 from registry.state.acl.rechecked import Rechecked
 from registry.state.authority import AgentAuthority, CreateAuthority
 from registry.state.base import Command

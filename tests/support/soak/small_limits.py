@@ -41,15 +41,15 @@ CONSTANTS: dict[str, dict[str, object]] = {
     "features.appconfig.serving.reading": {"CACHE_BYTES_MAX": 256 << 10},
     "features.appconfig.serving.reporting": {"KEPT_S": 60.0},
     "features.console.state.availability": {"REMOVALS_MAX": 100},
-    "features.dns.answering": {"REPLY_BYTES_MAX": 32 << 10},
+    "features.dns.answerer": {"REPLY_BYTES_MAX": 32 << 10},
     "features.timeline.storage": {"BUDGETS": {}, "_BUDGET": 64, "_RATE_SLOTS": 128},
     "http.cache.table": {"_RESPONSE_BYTES": 32 << 10},  # so the smallest cache has 32 entries
     "http.endpoints.misdirected": {"_REMEMBERED_MAX": 32},
     "server.acl.authorizer": {"TOKENS_MAX": 32},
     "server.cluster.autopilot": {"SAMPLES_MAX": 60},
-    "server.reading.list_cache": {"BYTES_MAX": 32 << 10},
+    "server.reads.list_cache": {"BYTES_MAX": 32 << 10},
     "state.kv": {"TOMBSTONE_TTL_MS": 30_000},
-    "state.recent": {"ROWS_MAX": 200, "KEY_ROWS_MAX": 200},
+    "state.recent_changes": {"ROWS_MAX": 200, "KEY_ROWS_MAX": 200},
     "state.subjects": {"ROWS_MAX": 1024},
 }
 

@@ -17,7 +17,7 @@ from registry.config.values import AgentConfig
 from registry.http import openapi
 from registry.http.app import build_routes
 from registry.http.extensions import http_hook
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 from support.upgrades.stored import DIRECTORY
 
 Interface = dict[str, set[str]]

@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
-from registry.server.writing.levels import FeatureLevels
+from registry.server.writes.levels import FeatureLevels
 from registry.state.level import FEATURE_LEVEL
 from support.access.guarded import Guarded, guarded_agent
 

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from registry.acl.filtering import FilteringPermissions
-from registry.acl.observing import ObservingPermissions
+from registry.acl.filtered_results import FilteringPermissions
+from registry.acl.observe_mode import ObservingPermissions
 from registry.acl.permissions import (
     ALL_PERMISSIONS,
     READ_ALL,

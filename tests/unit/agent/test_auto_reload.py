@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent import reloading
-from registry.config.loading import load_config
+from registry.agent import reloader
+from registry.config.loader import load_config
 from registry.runtime.certificates import new_authority, new_key
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
@@ -71,7 +71,7 @@ async def test_edits_within_the_interval_are_one_reload(
         pauses.append(seconds)
         await pause_ends.wait()
 
-    monkeypatch.setattr(reloading, "sleep", pause)
+    monkeypatch.setattr(reloader, "sleep", pause)
     async with agent_in_process(config={"auto_reload_config": True}) as agent:
         await until(lambda: pauses)  # the files are being watched
         agent.write_config("check.json", {"check": {"name": "c", "ttl": "1h", "service_id": "web"}})

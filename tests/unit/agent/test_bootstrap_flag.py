@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from registry.agent.gossip import joining
+from registry.agent.gossip import join as join_module
 from registry.hooks import DiscoveryProvider, hookimpl
 from registry.testing.in_process import InProcessAgent
 from registry.testing.ports import free_ports
@@ -41,7 +41,7 @@ class Cloud:
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """No test may depend on the time limit, unless it sets one."""
-    monkeypatch.setattr(joining, "LOOK_S_MAX", 600)
+    monkeypatch.setattr(join_module, "LOOK_S_MAX", 600)
     monkeypatch.setattr(Cloud, "test_ended", threading.Event())
     yield
     Cloud.test_ended.set()
@@ -136,7 +136,7 @@ async def test_it_joins_a_server_that_starts_a_moment_later(tmp_path: Path) -> N
 async def test_it_founds_a_cluster_if_no_address_answers_in_time(
     tmp_path: Path, silent: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(joining, "LOOK_S_MAX", 0.1)
+    monkeypatch.setattr(join_module, "LOOK_S_MAX", 0.1)
     async with server(tmp_path, "a", retry_join=[silent, "provider=cloud"]) as agent:
         await write(agent)
 

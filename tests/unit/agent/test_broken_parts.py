@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.self_checks.trial_start import run_trial
+from registry.agent.self_checks.dry_run_start import run_trial
 from registry.agent.watches import failures
 from registry.app.validation import validate_paths
 from registry.errors import ConfigError

@@ -22,7 +22,7 @@ from registry.agent.files.last_good import LAST_GOOD_FILE
 from registry.agent.process.startup import read_startup
 from registry.agent.watches import manager
 from registry.app.validation import validate_paths
-from registry.config import files, formats, loading
+from registry.config import files, formats, loader
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import parse_agent_flags
 from registry.errors import ConfigError
@@ -607,7 +607,7 @@ async def test_a_reload_reads_only_the_definitions_of_edited_files(host, calls, 
     steps = ("read_service", "service_warnings", "read_check", "read_watch")
     async with host.agent("-dev", auto_reload_config=False) as agent:
         for name in steps:
-            count(loading, name)
+            count(loader, name)
         count(manager, "make_handler")
         write(3, 2)
         await agent.ok(RELOAD)
@@ -622,8 +622,8 @@ def test_an_unchanged_file_follows_the_edited_settings(host):
     for allows in True, False, True:
         host.write("settings", {"enable_local_script_checks": allows})
         errors = ErrorCollector()
-        sources = loading.read_sources(flags, formats.FORMATS, errors, known)
-        loaded = loading.examine_sources(flags, sources, errors).loaded
+        sources = loader.read_sources(flags, formats.FORMATS, errors, known)
+        loaded = loader.examine_sources(flags, sources, errors).loaded
         assert (len(loaded.services), len(errors.found)) == (allows, not allows)
         known = {each.name: each for each in sources}
 
@@ -652,7 +652,7 @@ async def test_the_work_of_a_reload_grows_with_the_edited_files(host, calls, cou
     for number in range(20):
         host.define(f"web-{number}")
     async with host.agent("-dev", auto_reload_config=False) as agent:
-        for module, name in (files, "_read_text"), (files, "parse"), (loading, "read_service"):
+        for module, name in (files, "_read_text"), (files, "parse"), (loader, "read_service"):
             count(module, name)
         count(formats, "HclReader")
         host.define("web-7", 2)

@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 
-from registry.agent.gossip.joining import (
+from registry.agent.gossip.join import (
     JoinFailed,
     JoinPlan,
     join_at_start,
@@ -199,7 +199,7 @@ def member(change: str) -> Member:
 async def test_an_agent_joins_again_while_it_misses_servers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("registry.agent.gossip.joining.REJOIN_PAUSE_S", 0)
+    monkeypatch.setattr("registry.agent.gossip.join.REJOIN_PAUSE_S", 0)
     pool = Pool("a")
     missing = MissingServers("s0", lambda: False)
     async with asyncio.TaskGroup() as group:

@@ -10,8 +10,8 @@ from registry.agent.snapshot_file import save_archive
 from registry.calls.dumps import DumpCall
 from registry.runtime.background import WORKERS, in_background
 from registry.state.backup.dump import StateDump
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
 from support.timing.waiting import until
 
 

@@ -11,7 +11,7 @@ from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.hooks import StorageEngine, hookimpl
 from registry.plugins import Plugins
-from registry.plugins.trial import try_out
+from registry.plugins.dry_run import try_out
 from registry.storage import Batch
 from registry.storage.memory import MemoryStore
 

@@ -12,7 +12,7 @@ from registry.agent.gossip import events
 from registry.errors import Corrupt, NoLeader
 from registry.hooks import LeaderTask, PluginContext, hookimpl
 from registry.plugins import supervisor
-from registry.server import damage
+from registry.server import corruption
 from registry.testing.in_process import agent_in_process
 from support.timing.waiting import until
 
@@ -67,7 +67,7 @@ async def test_the_agent_ends_with_the_true_cause(
 async def test_a_decoding_error_does_not_stop_a_large_and_sound_server(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(damage, "SEARCH_S", -1.0)
+    monkeypatch.setattr(corruption, "SEARCH_S", -1.0)
     plant(monkeypatch, COMPARISON, msgspec.DecodeError("planted")).set()
     async with agent_in_process() as agent:
         await until(agent.node._facade.process.failing_tasks)

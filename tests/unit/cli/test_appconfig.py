@@ -19,7 +19,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from registry.cli.appconfig import options, reporting, sidecar
+from registry.cli.appconfig import instance as instance_module
+from registry.cli.appconfig import options, sidecar
 from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.source import Source
 from registry.cli.appconfig.supervisor import Changed, Event, Events, Signalled, Supervisor
@@ -146,8 +147,8 @@ def test_a_signal_during_a_restart_ends_the_program(tmp_path: Path) -> None:
 
 def test_an_unreachable_agent_delays_no_restart() -> None:
     client = Client(Settings(address=f"127.0.0.1:{free_ports(1)[0]}"))
-    service = reporting.Registration(name="web", port=80, interval_ns=5 * 10**9)
-    instance = reporting.Instance(client, "web", [], "web-1", "", service, follows=True)
+    service = instance_module.Registration(name="web", port=80, interval_ns=5 * 10**9)
+    instance = instance_module.Instance(client, "web", [], "web-1", "", service, follows=True)
     instance.register()
     may_stop = threading.Event()
     restarts = Restarts(instance, drain_s=3600, say=lambda _: None)
@@ -252,7 +253,7 @@ def following(server: Any) -> Iterator[tuple[Events, Mock]]:
     """Follow the variable A after its first value, 1. Yields the changes and the reporter."""
     call = arguments(server)
     events = Events()
-    reporter = Mock(reporting.Reporter)
+    reporter = Mock(instance_module.Reporter)
     target = options.target_of(call, VariableRules(["A"], "", {}), print, starts_program=True)
     source = Source(call.client, "web", target.parts, print)
     follower = sidecar.Sidecar(source, target, None, reporter, print)
@@ -624,11 +625,11 @@ def test_a_report_is_repeated_also_after_a_refusal(
 
     sent: list[object] = []
     said: list[str] = []
-    monkeypatch.setattr(reporting, "REPEAT_S", 0)
-    reporter = reporting.Reporter(send, said.append)
+    monkeypatch.setattr(instance_module, "REPEAT_S", 0)
+    reporter = instance_module.Reporter(send, said.append)
     reporter.runs(Changed({}, 7, "d"))
     reporter.run()
-    assert sent == [reporting.Report(7, "d")] * 3
+    assert sent == [instance_module.Report(7, "d")] * 3
     assert ["no part in rollouts" in each for each in said] == [True] * (not is_known)
 
 

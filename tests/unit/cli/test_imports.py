@@ -66,7 +66,7 @@ def test_a_plain_service_file_needs_no_plugins(agent: AgentProcess, path: str) -
     write("web.json", {"service": {"name": "imports", "check": {"ttl": "1h"}}})
     for verb in "register", "deregister":
         found = imports("services", verb, f"-http-addr={agent.http_address}", path)
-        assert not among(found, "registry.builtins", "registry.features", "registry.plugins.loaded")
+        assert not among(found, "registry.builtins", "registry.features", "registry.plugins.loader")
 
 
 @pytest.mark.parametrize("path", ["web.name", "web.json", "."])

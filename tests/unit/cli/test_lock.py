@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from registry.cli.holders import (
+from registry.cli.locks import (
     LOCK_FLAGS,
     SEMAPHORE_FLAGS,
     LockHolder,
@@ -231,7 +231,7 @@ def test_a_slower_client_waits_for_the_next_release(monkeypatch: pytest.MonkeyPa
             index, entry = next(reads)
             return Response(200, {"x-consul-index": str(index)}, json.dumps([entry]).encode())
 
-    monkeypatch.setattr("registry.cli.holders.time.sleep", lambda seconds: pytest.fail("a pause"))
+    monkeypatch.setattr("registry.cli.locks.time.sleep", lambda seconds: pytest.fail("a pause"))
     assert LockHolder(Agent(), "l", "me").acquire(60)
     assert asked == [None, None, 6]
 

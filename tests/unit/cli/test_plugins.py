@@ -113,7 +113,7 @@ def test_other_commands_report_a_broken_plugin_in_one_line(
         raise ModuleNotFoundError("No module named 'requests'")
 
     monkeypatch.setattr(
-        "registry.plugins.loaded.installed", lambda: [FoundPlugin("mine", "entry point", "", load)]
+        "registry.plugins.loader.installed", lambda: [FoundPlugin("mine", "entry point", "", load)]
     )
     assert cli_commands() == {}
     (record,) = caplog.records
@@ -133,7 +133,7 @@ def test_services_from_a_directory_with_a_plugin_format(
             return [DefinitionSource(suffix=".lines", load=load)]
 
     monkeypatch.setattr(
-        "registry.plugins.loaded.installed",
+        "registry.plugins.loader.installed",
         lambda: [FoundPlugin("lines", "entry point", "", Lines)],
     )
     (tmp_path / "a.lines").write_text("web\napi\n")

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from registry.cli import output
-from registry.cli.release import making, outcomes
+from registry.cli.release import apply as apply_module
+from registry.cli.release import outcomes
 from registry.cli.table import COMMANDS
 from registry.runtime.disk_tree import remote_name
 from registry.testing.command_line import RunCommand, Stub, command_process
@@ -57,8 +58,8 @@ def test_files_are_sent_once_and_exported_byte_for_byte(
         "bytes/logback.xml": "<configuration/>",
     }
     sent = []
-    send = making.send
-    monkeypatch.setattr(making, "send", lambda *it: sent.extend(it[2]["Binary"]) or send(*it))
+    send = apply_module.send
+    monkeypatch.setattr(apply_module, "send", lambda *it: sent.extend(it[2]["Binary"]) or send(*it))
     registry("release", "apply", str(directory(files)), "-m=first")
     sent.clear()
     directory(added := {"bytes/dev.env": "http_proxy=x"})

@@ -11,7 +11,7 @@ import jsonschema_rs
 import pytest
 
 from registry.app.validation import installed_schema
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.testing.command_line import RunCommand
 
 ROOT = Path(__file__).parents[3]

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.testing.command_line import RunCommand
 from support.access.authorities import FileAuthority
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from support.access.authorities import FileAuthority

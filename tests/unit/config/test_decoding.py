@@ -5,16 +5,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.config import decoding
+from registry.config import decoder
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.key_table import KEYS
-from registry.config.merging import flattened, key_name, named_section
+from registry.config.merge import flattened, key_name, named_section
 from registry.config.values import DEV, AgentConfig
 
 
-def decode(mapping: dict[str, Any]) -> decoding.Decoded:
+def decode(mapping: dict[str, Any]) -> decoder.Decoded:
     errors = ErrorCollector()
-    decoded = decoding.decode(mapping, errors)
+    decoded = decoder.decode(mapping, errors)
     errors.raise_any()
     return decoded
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from registry.agent.process.banner import start_banner
 from registry.config.flags import AgentFlags
-from registry.config.loading import LoadedConfig, load_flags
+from registry.config.loader import LoadedConfig, load_flags
 from registry.errors import ConfigError
 from support.access.authorities import ENCRYPT, VERIFY, FileAuthority
 from support.access.secure_agents import member

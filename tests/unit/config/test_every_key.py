@@ -17,20 +17,20 @@ import pytest
 from msgspec.structs import replace
 
 from registry.agent.autopilot import configured_autopilot
-from registry.agent.gossip.joining import join_plans
+from registry.agent.gossip.join import join_plans
 from registry.agent.gossip.pool_settings import lan_settings, wan_settings
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.outbound.dialer import client_tls
-from registry.agent.process.listening import configured_listeners
+from registry.agent.process.listen_sockets import configured_listeners
 from registry.agent.roles.settings import network_settings, raft_settings
 from registry.agent.telemetry.metrics import Metrics
 from registry.config.address_templates import Interface
-from registry.config.finalize import HostFacts
+from registry.config.final_config import HostFacts
 from registry.config.flags import AgentFlags
 from registry.config.key_table import KEYS, OLD_NAMES, Key
-from registry.config.key_verdicts import ROWS
-from registry.config.loading import LoadedConfig, load_flags
-from registry.config.merging import merged
+from registry.config.loader import LoadedConfig, load_flags
+from registry.config.merge import merged
+from registry.config.unsupported_keys import ROWS
 from registry.config.web_ui import serves_ui
 from registry.features.dns.rules import Rules
 from support.access.authorities import FileAuthority

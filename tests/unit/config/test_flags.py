@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from registry.config.decoding import decode
+from registry.config.decoder import decode
 from registry.config.error_collector import ErrorCollector
 from registry.config.flags import AGENT_FLAGS, agent_help, parse_agent_flags
 from registry.errors import ConfigError

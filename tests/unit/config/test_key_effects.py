@@ -18,7 +18,7 @@ import pytest
 from registry.agent.caller import Caller
 from registry.agent.gossip.pool_settings import agent_tags
 from registry.agent.process import logs, main
-from registry.agent.process.listening import ListenAddress, open_socket
+from registry.agent.process.listen_sockets import ListenAddress, open_socket
 from registry.agent.roles.client import ClientRole
 from registry.agent.roles.server import ServerRole
 from registry.agent.telemetry.metrics import Metrics
@@ -29,7 +29,7 @@ from registry.http.api import ApiRequest
 from registry.http.requests.query_string import Parameters
 from registry.http.requests.targets import parse_options
 from registry.rpc.server import RpcServer
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 
 
 class FakeNode:

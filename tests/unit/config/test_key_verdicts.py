@@ -7,8 +7,8 @@ import pytest
 
 from registry.config.flags import AgentFlags
 from registry.config.key_table import KEYS
-from registry.config.key_verdicts import ROWS, Row
-from registry.config.loading import LoadedConfig, load_config, load_flags
+from registry.config.loader import LoadedConfig, load_config, load_flags
+from registry.config.unsupported_keys import ROWS, Row
 from registry.errors import ConfigError
 
 #: By kind: a value that asks for something, and one that turns it off.

@@ -7,7 +7,7 @@ import pytest
 
 from registry.config.flags import AGENT_FLAGS
 from registry.config.key_table import KEYS
-from registry.config.loading import LoadedConfig, load_config
+from registry.config.loader import LoadedConfig, load_config
 from registry.errors import ConfigError
 from registry.values.text.durations import HOUR, SECOND
 

@@ -14,9 +14,9 @@ from registry import builtins
 from registry.agent.process.startup import load_plugins, prepare
 from registry.app.validation import validate_paths
 from registry.config.address_templates import Interface
-from registry.config.finalize import HostFacts
+from registry.config.final_config import HostFacts
 from registry.config.flags import AgentFlags, parse_agent_flags
-from registry.config.loading import (
+from registry.config.loader import (
     LoadedConfig,
     load_config,
     load_flags,

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from registry.config.merging import flattened, merged, overlaid
+from registry.config.merge import flattened, merged, overlaid
 from registry.config.values import AgentConfig, Ports
 from registry.values.text.durations import MINUTE, SECOND
 

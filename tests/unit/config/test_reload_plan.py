@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from registry.config.address_templates import Interface
-from registry.config.finalize import HostFacts
+from registry.config.final_config import HostFacts
 from registry.config.key_table import KEYS
-from registry.config.loading import LoadedConfig, load_config
+from registry.config.loader import LoadedConfig, load_config
 from registry.config.reload_plan import (
     RELOADABLE,
     ReloadItem,

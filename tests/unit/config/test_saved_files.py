@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import serialization
 from registry.app.validation import validate_paths
 from registry.client import Settings
 from registry.client.connector import token_of
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.config.watched_paths import file_versions
 from registry.errors import ConfigError
 from registry.runtime.key_files import read_keys

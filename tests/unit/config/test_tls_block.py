@@ -10,7 +10,7 @@ import pytest
 from cryptography.x509 import load_der_x509_certificate
 
 from registry.agent.encryption.rules import security_rules
-from registry.config.loading import LoadedConfig, load_config
+from registry.config.loader import LoadedConfig, load_config
 from registry.config.reload_plan import plan_reload
 from registry.config.tls import server_context
 from registry.errors import ConfigError

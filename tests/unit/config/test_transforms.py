@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from registry import builtins
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.hooks import ServiceTransform, hookimpl
 from registry.plugins import Plugins
+from registry.testing.api_server import make_facade, serving
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade, serving
 from support.agents.local_agent import make_local, make_sync
 from support.timing.manual_clock import ManualClock
 

@@ -4,7 +4,7 @@ import pytest
 
 from registry.agent.process.banner import start_banner
 from registry.config.flags import AgentFlags
-from registry.config.loading import load_config, load_flags
+from registry.config.loader import load_config, load_flags
 from registry.config.values import Addresses, AgentConfig, Ports, UiConfig
 from registry.config.web_ui import ui_address, ui_path
 

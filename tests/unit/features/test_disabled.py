@@ -10,7 +10,7 @@ import pytest
 from registry.agent.process.banner import start_banner
 from registry.app.validation import validate_paths
 from registry.builtins import FEATURES
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.config.reload_plan import plan_reload
 from registry.config.validation_report import Verdict
 from registry.errors import ConfigError

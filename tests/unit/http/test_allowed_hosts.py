@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from registry.agent.process.listening import ListenAddress, open_socket
+from registry.agent.process.listen_sockets import ListenAddress, open_socket
 from registry.config.values import AgentConfig, HttpConfig
 from registry.http.dispatch import allowed_hosts
 from registry.http.server import HttpServer
+from registry.testing.api_server import make_facade
 from registry.testing.plain_http import plain_client
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
-from registry.testing.serving import make_facade
 
 pytest_plugins = ["registry.testing.pytest_plugin"]
 

@@ -18,7 +18,7 @@ import dns.message
 import pytest
 
 from registry.agent.views.remote import RemoteView
-from registry.server.reading.reads import Reads
+from registry.server.reads.read_runner import Reads
 from registry.state.base import Query, ReadOptions, ReadResult
 from support.access.configured import override, release
 from support.access.guarded import ACL, ROOT, Guarded, guarded_agent
@@ -232,7 +232,7 @@ async def test_a_default_read_of_a_configuration_waits_for_a_slow_leader(
         return await read(reads, query, options, token)
 
     monkeypatch.setattr(Reads, "read", slow)
-    monkeypatch.setattr("registry.agent.reading._LEADER_WAIT_S", 0.01)
+    monkeypatch.setattr("registry.agent.reads._LEADER_WAIT_S", 0.01)
     response = await scene.client.send("GET appconfig/web", TOKENS[0])
     assert response.headers["X-Consul-KnownLeader"] == "true"
     assert response.headers["X-Consul-LastContact"] == "0"

@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from registry.agent.process.listening import ListenAddress, configured_listeners, early_sockets
+from registry.agent.process.listen_sockets import ListenAddress, configured_listeners, early_sockets
 from registry.config.values import Addresses, AgentConfig, LimitsConfig, Ports, UnixSockets
 from registry.errors import ConfigError
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
@@ -25,8 +25,8 @@ from registry.http.dispatch.routing import Router
 from registry.http.server import HttpServer
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
 from registry.storage import sizes
+from registry.testing.api_server import make_facade, serving
 from registry.testing.ports import free_ports
-from registry.testing.serving import make_facade, serving
 from registry.values.sizes.limits import HEAD, URL
 from support.access.secure_agents import config_of
 from support.http_api.wire import connect

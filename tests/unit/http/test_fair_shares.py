@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from registry.agent.process.listening import ListenAddress
+from registry.agent.process.listen_sockets import ListenAddress
 from registry.http.api import ApiRequest, ApiResponse, Routes
 from registry.http.connections import memory
 from registry.http.connections.deadlines import Deadlines
 from registry.http.dispatch.routing import Router
 from registry.http.server import HttpServer
 from registry.runtime import listener, open_files
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 from support.access.authorities import FileAuthority
 from support.access.secure_agents import config_of
 from support.http_api.wire import Wire, connect

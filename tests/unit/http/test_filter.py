@@ -15,8 +15,8 @@ from registry.http.schemas.catalog_objects import (
     NodeServiceObject,
     ServiceNodeObject,
 )
-from registry.server.reading import filters
-from registry.server.reading.filters import DEPTH_MAX, LENGTH_MAX
+from registry.server.reads import filters
+from registry.server.reads.filters import DEPTH_MAX, LENGTH_MAX
 from support.http_api.filters import compile_filter
 from support.runs.campaign import assert_in_time
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.process.listening import early_sockets
+from registry.agent.process.listen_sockets import early_sockets
 from registry.config.values import Addresses, AgentConfig, Ports
 from registry.http.server import HttpServer
+from registry.testing.api_server import make_facade
 from registry.testing.ports import free_ports
-from registry.testing.serving import make_facade
 
 GET = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 
@@ -35,7 +35,7 @@ LOADED_AT_THE_PORT = """
 import sys
 import registry.cli.commands.agent
 from registry.agent.process.startup import read_startup
-from registry.agent.process.listening import early_sockets
+from registry.agent.process.listen_sockets import early_sockets
 from registry import builtins
 read_startup(["-dev"], builtins.load())
 print(*sys.modules)

@@ -14,7 +14,7 @@ from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.queries import ServiceNodes
 from registry.state.kv import KvSet
-from registry.state.recent import Followed
+from registry.state.recent_changes import Followed
 from registry.state.recent_queries import ChangedAfter
 from registry.state.topics import TopicHub, kv_prefix_topic, kv_topic, kv_tree_topic
 from registry.values.catalog import Check, Service

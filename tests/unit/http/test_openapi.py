@@ -18,10 +18,10 @@ from registry.http.extensions import http_hook
 from registry.http.operations import ErrorResponse, Operation, QueryFlag, matches
 from registry.http.requests.query_string import Parameters
 from registry.http.server import HttpServer
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade
 from support.agents.local_agent import make_local, make_sync
 from support.http_api.endpoints import TABLES
 from support.timing.manual_clock import ManualClock

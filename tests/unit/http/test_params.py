@@ -13,14 +13,14 @@ from registry.config.values import AgentConfig
 from registry.http.api import ApiRequest, HttpError
 from registry.http.operations import Operation
 from registry.http.requests.bodies import decode_json
-from registry.http.requests.caching import parse_cache_control
+from registry.http.requests.cache_control import parse_cache_control
 from registry.http.requests.params import READ
 from registry.http.requests.query_string import parse_query
 from registry.http.requests.targets import resolve, validate_datacenter
+from registry.http.responses.encoder import accepts_gzip, compress
 from registry.http.responses.errors import accepted
-from registry.http.responses.formatting import accepts_gzip, compress
 from registry.state.base import ReadOptions, Refused
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 
 SECOND = 1_000_000_000
 

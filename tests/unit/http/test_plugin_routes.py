@@ -25,10 +25,10 @@ from starlette.types import Receive, Scope, Send
 from registry.config.values import AgentConfig
 from registry.hooks import HttpRoute, PluginContext, RouteState, hookimpl
 from registry.plugins import Plugins
+from registry.testing.api_server import NoDatacenters, make_facade, serving
 from registry.testing.consensus import InstantBackend
 from registry.testing.in_process import agent_in_process
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import NoDatacenters, make_facade, serving
 from support.access.guarded import ROOT, guarded_agent
 from support.plugins.plugin_context import mark_started
 from support.timing.waiting import until

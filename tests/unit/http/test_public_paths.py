@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from registry.config.values import AgentConfig, UiConfig
+from registry.testing.api_server import make_facade, serving
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade, serving
 
 PUBLIC = "https://example.com/infra/consul"
 NAMED = {"X-Forwarded-Prefix": "/infra/consul"}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from registry.http.api import ApiResponse
-from registry.http.responses.formatting import format_body
+from registry.http.responses.encoder import format_body
 from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.runtime.pacing import pacer
 from registry.testing.in_process import agent_in_process

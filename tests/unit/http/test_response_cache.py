@@ -23,15 +23,15 @@ from registry.http.dispatch.pipeline import RequestPipeline
 from registry.http.server import HttpServer
 from registry.runtime.single_flight import WOKEN_AT_ONCE, SingleFlight
 from registry.server.acl.authorizer import ResolvedToken
-from registry.server.reading.cache_validator import PREFIX_BYTES_MAX
+from registry.server.reads.cache_validator import PREFIX_BYTES_MAX
 from registry.server.server import Server
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvDelete, KvGet, KvPurge, KvSet
 from registry.state.kv_expiry import TOMBSTONE_TTL_MS
 from registry.state.machine import encode_command
+from registry.testing.api_server import make_facade, serving
 from registry.testing.in_process import agent_in_process
-from registry.testing.serving import make_facade, serving
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, cluster_of
 from support.agents.state import START_MS
@@ -494,7 +494,7 @@ async def test_the_first_read_of_a_watcher_counts_as_waiting(single: Server) -> 
         await first.send(packet)
         await until(lambda: single.reads.blocking == 1)
         with (
-            patch("registry.http.cache.coalescing.time") as clock,
+            patch("registry.http.cache.coalesced_read.time") as clock,
             patch.object(SingleFlight, "join", side_effect=TimeoutError) as wait,
         ):
             clock.monotonic.side_effect = [0, 50]

@@ -18,12 +18,12 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.dispatch.pipeline import ERROR_LINES_MAX, RequestPipeline
 from registry.http.dispatch.routing import Router
 from registry.http.requests.params import DATACENTER
-from registry.http.responses.formatting import COMPRESSED_BYTES_MIN, compress
+from registry.http.responses.encoder import COMPRESSED_BYTES_MIN, compress
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.testing.api_server import NoDatacenters, make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import NoDatacenters, make_facade
 from support.http_api.endpoints import TABLES
 from support.http_api.wire import connect
 

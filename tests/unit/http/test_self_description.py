@@ -6,7 +6,7 @@ from registry import __version__
 from registry.agent.gossip.pool_settings import agent_tags
 from registry.agent.local.anti_entropy import node_registration
 from registry.agent.process.banner import start_banner
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.errors import ConfigError
 from registry.http.schemas.debug_config import debug_config
 from registry.testing.agent_thread import agent_thread

@@ -8,9 +8,9 @@ from registry.http.api import ApiRequest, Routes
 from registry.http.requests.params import DATACENTER
 from registry.state.base import Command
 from registry.state.kv import KvSet
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
-from registry.testing.serving import make_facade
 from support.http_api.endpoints import TABLES
 
 routes = Routes()

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import uvloop
 
-from registry.agent.process.listening import ListenAddress
+from registry.agent.process.listen_sockets import ListenAddress
 from registry.config.error_collector import InvalidKey
 from registry.config.tls import server_context
 from registry.http.server import HttpServer
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 from support.access.authorities import FileAuthority
 from support.access.secure_agents import config_of
 

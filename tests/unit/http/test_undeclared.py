@@ -5,7 +5,7 @@ import pytest
 from registry.http.app import tables_of
 from registry.http.extensions import http_hook
 from registry.testing.agent_thread import agent_thread
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 
 
 def own_writes():

@@ -10,10 +10,10 @@ from typing import Any, cast
 import httpx
 import pytest
 
-from registry.agent import reading
+from registry.agent import reads
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
-from registry.agent.reading import wait_at_any_age
+from registry.agent.reads import wait_at_any_age
 from registry.agent.views.local import LocalViews
 from registry.agent.views.remote import RemoteView, RemoteViews
 from registry.agent.views.view import View, Views
@@ -26,11 +26,11 @@ from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
 from registry.state.kv import KvSet
 from registry.state.topics import kv_topic
+from registry.testing.api_server import make_facade, serving
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade, serving
 from registry.values.catalog import Service
 from registry.values.definitions import WatchDefinition
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.access.guarded import ROOT, Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, client_of, cluster_of
 from support.timing.waiting import until
@@ -354,7 +354,7 @@ async def test_a_watch_of_the_agent_shares_the_view(scene: Scene) -> None:
 async def test_a_plugin_cannot_change_a_view(scene: Scene) -> None:
     view = await scene.view()
     options = ReadOptions(mode="stale", min_index=1, wait_ms=1)
-    found = await reading.read(Caller.of(scene.agent, ""), view.query, options)
+    found = await reads.read(Caller.of(scene.agent, ""), view.query, options)
     assert (found.value, scene.calls) == (view.result.value, [])
     found.value[0].service.meta.clear()
     assert view.result.value[0].service.meta == {"a": "b"}

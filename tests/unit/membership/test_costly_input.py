@@ -17,7 +17,7 @@ from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore
 from registry.membership.shell.pool import GossipPool
 from registry.membership.swim import packets, wire
-from registry.membership.swim.stream_reading import StreamBuffer
+from registry.membership.swim.stream_reader import StreamBuffer
 from support.gossip.compression import compress
 from support.gossip.gossip_streams import receive_stream_request, result_of
 from support.timing.work import calls_per_iteration

@@ -16,7 +16,7 @@ from registry.membership.pool_core import PoolCore
 from registry.membership.serf import messages
 from registry.membership.settings import PoolSettings
 from registry.membership.shell.live_core import LiveCore, now_ms
-from registry.membership.swim.stream_reading import StreamBuffer
+from registry.membership.swim.stream_reader import StreamBuffer
 from registry.membership.swim.wire import (
     NodeState,
     PushPull,

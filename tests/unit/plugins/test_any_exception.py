@@ -26,7 +26,7 @@ from registry import hooks
 from registry.errors import Corrupt, NotLeader, PermissionDenied, PluginError
 from registry.plugin_api import RelayedRequest
 from registry.plugins import Plugins
-from registry.plugins.trial import try_out
+from registry.plugins.dry_run import try_out
 from registry.testing.in_process import agent_in_process
 from support.access.guarded import Guarded, guarded_agent
 from support.plugins.failing import FIRST_BYTE, all_functions, failing_plugin, name_of, plugin_with

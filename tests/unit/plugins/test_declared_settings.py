@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 import pytest
 
-from registry.agent.local.preparing import prepare_check
+from registry.agent.local.definition_records import prepare_check
 from registry.agent.local.state import LocalState
 from registry.agent.watches.handlers import make_handler
 from registry.config.definition_bodies import check_body

@@ -15,7 +15,7 @@ from registry import hooks
 from registry.errors import ConfigError
 from registry.hooks import hookimpl
 from registry.plugins import Plugins
-from registry.plugins.trial import try_out
+from registry.plugins.dry_run import try_out
 from registry.testing.in_process import agent_in_process
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from registry.agent.gossip.discovery import discover
 from registry.agent.plugin_facts import agent_facts
-from registry.config.loading import LoadedConfig, load_config
+from registry.config.loader import LoadedConfig, load_config
 from registry.config.reload_plan import plan_reload
 from registry.errors import ConfigError, Unavailable
 from registry.hooks import DiscoveryFailed, DiscoveryProvider, hookimpl
@@ -18,7 +18,7 @@ from registry.http.schemas.debug_config import debug_config
 from registry.plugins import Plugins
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from tools.docs.manual import DOCS
 
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from registry.agent.local.sourced import SourcedServices
+from registry.agent.local.service_sources import SourcedServices
 from registry.agent.local.state import LocalState
 from registry.config.values import AgentConfig
 from registry.errors import Unavailable
@@ -18,7 +18,7 @@ from registry.hooks import PluginContext, hookimpl
 from registry.plugins import Plugins, lifecycle
 from registry.plugins.invoker import Invoker
 from registry.plugins.lifecycle import AgentFacts, Lifecycle
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 
 
 class Settings(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ import pytest
 from registry import builtins
 from registry.app.reference.hooks import PUBLIC_MODULES
 from registry.cli.commands import new_plugin
-from registry.plugins.hook_finding import HOOK_NAMES
+from registry.plugins.hook_discovery import HOOK_NAMES
 from support.plugins.packages import PLUGINS, REPOSITORY
 from tools.docs.manual import DOCS
 

@@ -8,7 +8,7 @@ import pytest
 
 from registry import builtins
 from registry.config.flags import AgentFlags
-from registry.config.loading import plugin_selection
+from registry.config.loader import plugin_selection
 from registry.errors import ConfigError
 from registry.hooks import CheckType, hookimpl
 from registry.plugins import Plugins

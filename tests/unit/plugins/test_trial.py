@@ -12,8 +12,8 @@ from registry import builtins, hooks
 from registry.errors import ConfigError, StorageError
 from registry.hooks import hookimpl
 from registry.plugins import Plugins
+from registry.plugins.dry_run import try_out
 from registry.plugins.settings import PluginSelection
-from registry.plugins.trial import try_out
 from registry.storage.memory import MemoryStore
 
 

@@ -884,7 +884,7 @@ class TestThreeServers:
         """Preparing takes longer than the sender's timeout, so the follower reports progress."""
         caplog.set_level("INFO", "registry.raft")
         attempts_max = 2
-        monkeypatch.setattr("registry.raft.shell.streaming.ATTEMPTS_MAX", attempts_max)
+        monkeypatch.setattr("registry.raft.shell.snapshot_transfer.ATTEMPTS_MAX", attempts_max)
         trio.settings = CUT_EARLY
         machines = {id_: SlowlyPreparedMachine(trio.stores[id_]) for id_ in "abc"}
         for server_id, machine in machines.items():

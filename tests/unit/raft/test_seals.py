@@ -22,7 +22,7 @@ from registry.raft.messages import (
     VoteRequest,
 )
 from registry.raft.ready import RaftRole
-from registry.raft.shell.cross_era import CrossEraMessages
+from registry.raft.shell.cross_generation import CrossEraMessages
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.transfer import TransferInProgress
 from registry.state.kv import KvSet
@@ -172,7 +172,7 @@ async def test_a_deposed_founder_stops_its_calls() -> None:
             log = AsyncMock(get=hang)
             member.engines = {"one": Mock(open=Mock(return_value=log))}
         opens: dict[Any, Any] = {each: each.engines["one"].open for each in cluster.members}
-        with patch("registry.raft.shell.engine.ownership.founding.LIMIT_S", 60):
+        with patch("registry.raft.shell.engine.ownership.bootstrap.LIMIT_S", 60):
             await until(lambda: any(each.called for each in opens.values()))
         for member in cluster.members:
             member.engines = cluster.engines

@@ -15,6 +15,7 @@ import pytest
 from registry.errors import Corrupt, DiskFull, RemoteProtocolError, StorageError
 from registry.raft.messages import Configuration, Peer, SnapshotChunk, SnapshotMeta, SnapshotReply
 from registry.raft.shell.settings import RaftSettings
+from registry.raft.shell.snapshot_transfer import Receiving, Sending
 from registry.raft.shell.snapshots import (
     FileSnapshots,
     MemorySnapshots,
@@ -22,7 +23,6 @@ from registry.raft.shell.snapshots import (
     new_snapshot_id,
     write_snapshot,
 )
-from registry.raft.shell.streaming import Receiving, Sending
 
 CONFIGURATION = Configuration((Peer("a", "a:1"),), index=1)
 

@@ -47,7 +47,7 @@ from registry.rpc.stream import (
 )
 from registry.runtime import shares
 from registry.runtime.shares import Urgency
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.access.authorities import ENCRYPT
 from support.access.secure_agents import security_of
 from support.http_api.wire import outcome_of

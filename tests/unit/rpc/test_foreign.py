@@ -17,13 +17,13 @@ from registry.hooks import ServerProtocol
 from registry.rpc.encryption.key_layer import MARK
 from registry.rpc.encryption.key_proof import PROOF_MARK
 from registry.rpc.encryption.tls_layer import TlsLayer
-from registry.rpc.foreign import ForeignConnection
+from registry.rpc.other_protocols import ForeignConnection
 from registry.rpc.security import RpcSecurity, SecurityRules, TlsPurpose
 from registry.rpc.server import RpcServer
 from registry.rpc.settings import RpcServerSettings
 from registry.rpc.stream import PREFACE, Hello
 from registry.testing.in_process import agent_in_process
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.access.authorities import FileAuthority
 from support.agents.local_agent import running
 from support.timing.waiting import until

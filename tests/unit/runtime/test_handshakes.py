@@ -12,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from registry.agent.process.listening import ListenAddress
+from registry.agent.process.listen_sockets import ListenAddress
 from registry.agent.roles.settings import network_settings
 from registry.http.server import HttpServer
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.runtime import fair_queue
-from registry.runtime.pacing import input_turns
-from registry.testing.serving import make_facade
-from registry.values.reporting.recorder import NullRecorder
+from registry.runtime.pacing import input_slices
+from registry.testing.api_server import make_facade
+from registry.values.telemetry.recorder import NullRecorder
 from support.access.authorities import FileAuthority
 from support.access.secure_agents import config_of, security_of
 from support.platforms.linux import needs_loopback_addresses
@@ -77,7 +77,7 @@ def begun(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     monkeypatch.setattr(ssl.SSLContext, "wrap_bio", count)
     monkeypatch.setattr(fair_queue, "time", SimpleNamespace(monotonic=lambda: len(begun) / 10))
     # On a busy machine, real time would end the port's slice, and so delay that clock.
-    monkeypatch.setattr(input_turns, "SLICE_S", 60)
+    monkeypatch.setattr(input_slices, "SLICE_S", 60)
     return begun
 
 

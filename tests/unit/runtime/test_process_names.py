@@ -13,7 +13,7 @@ import pytest
 
 from registry.agent.outbound.processes import run_process
 from registry.agent.outbound.scripts import Scripts
-from registry.agent.self_checks.trial_start import run_trial
+from registry.agent.self_checks.dry_run_start import run_trial
 from registry.runtime.sandbox import in_sandbox
 from support.inputs import sandbox_jobs
 from support.platforms.linux import needs_linux

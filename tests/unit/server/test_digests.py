@@ -12,8 +12,8 @@ from registry.errors import EngineUnavailable, RemoteProtocolError
 from registry.raft.messages import Entry, EntryKind
 from registry.server.digests import comparer
 from registry.server.digests.calls import CompareCall, ComparisonReport, FindingsCall, ReportCall
-from registry.server.digests.verdicts import Comparison, Findings, judge, merge, verdicts
-from registry.server.skipping import log_failure
+from registry.server.digests.results import Comparison, Findings, judge, merge, verdicts
+from registry.server.skipped_entries import log_failure
 from registry.state import digest
 from registry.state.digest import MARK, NO_TABLE, StateDigest
 from registry.state.kv import ENTRIES, KvSet

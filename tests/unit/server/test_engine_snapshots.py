@@ -18,7 +18,7 @@ from registry.errors import EngineUnavailable, TimedOut
 from registry.hooks import ExternalLog, Item
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.engine.migration import connected
-from registry.raft.shell.engine.snapshots import trimming
+from registry.raft.shell.engine.snapshots import compaction
 from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY, PIECES, Manifest
 from registry.raft.shell.settings import RaftSettings
 from registry.server.restores import replace_state
@@ -190,7 +190,7 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
         return call
 
     methods = {name: flaky(getattr(log, name)) for name in ("put", "delete", "trim")}
-    with patch.multiple(log, **methods), patch.object(trimming, "_RETRY_S", 0):
+    with patch.multiple(log, **methods), patch.object(compaction, "_RETRY_S", 0):
         await write_until(cluster, lambda: len(counts) > 60 and log.trimmed > 10)
     assert (completeness, max(counts)) == ({True}, 2)
 
@@ -236,7 +236,7 @@ async def test_attempts_at_a_snapshot_become_rarer(cluster: LocalCluster) -> Non
 
     with (
         patch.object(log, "put", limited_put),
-        patch.object(trimming, "asyncio", Mock(wraps=asyncio, sleep=sleep)),
+        patch.object(compaction, "asyncio", Mock(wraps=asyncio, sleep=sleep)),
     ):
         await write_until(cluster, lambda: len(pauses_s) > 10)
     assert pauses_s[0] < pauses_s[1] < pauses_s[10] == BY_SIZE.compaction_interval_ms / 1000
@@ -286,7 +286,7 @@ async def test_the_leader_replaces_a_damaged_snapshot(piece: bytes) -> None:
         await cluster.leader()
         log = log_of(cluster)
         former = manifest_of(log)
-        with patch.object(trimming, "_INTERVALS_PER_CHECK", 2):
+        with patch.object(compaction, "_INTERVALS_PER_CHECK", 2):
             await log.put(former.keys[0], piece)
             await until(lambda: manifest_of(log) != former)
 

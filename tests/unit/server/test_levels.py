@@ -9,7 +9,7 @@ from registry.errors import ServerTooOld
 from registry.membership.agent_tags import AgentTags
 from registry.raft.messages import Peer as RaftServer
 from registry.server.peers.members import servers_of, validate_level
-from registry.server.writing.levels import FeatureLevels
+from registry.server.writes.levels import FeatureLevels
 from registry.state.base import ReadOptions
 from registry.state.cluster import cluster_identity
 from registry.state.kv import KvGet

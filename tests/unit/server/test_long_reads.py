@@ -21,8 +21,8 @@ from registry.server.long_reads import (
 )
 from registry.server.peers import result_cursors
 from registry.server.peers.result_cursors import ResultCursors
-from registry.server.reading import paged_cache
-from registry.server.reading.reads import Reads
+from registry.server.reads import paged_cache
+from registry.server.reads.read_runner import Reads
 from registry.state import pages
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register

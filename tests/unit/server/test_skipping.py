@@ -16,7 +16,7 @@ from registry.raft.messages import (
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import DiskLog, ServerIdentity, bootstrap
 from registry.server.cluster.recovery import PEERS_FILE, recover_from_file
-from registry.server.skipping import INFO_FILE, SKIP_FILE, log_failure, read_skipped
+from registry.server.skipped_entries import INFO_FILE, SKIP_FILE, log_failure, read_skipped
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import ApplyFailure, StateMachine, encode_command
 from registry.storage.memory import MemoryStore
@@ -41,7 +41,7 @@ def test_a_wrong_file_is_refused(tmp_path: Path, content: str) -> None:
 
 
 def test_a_failure_is_logged_with_its_index_and_cause(caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.INFO, "registry.server.skipping")
+    caplog.set_level(logging.INFO, "registry.server.skipped_entries")
     log_failure(ApplyFailure(17, 3, "kv-set", ValueError("the cause")))
     log_failure(ApplyFailure(18, 3, "kv-set", None))
     failed, skipped = caplog.records

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state import changes as module
 from registry.state import kv
 from registry.state.base import Command, WriteOrigin

@@ -13,7 +13,7 @@ from registry.features.console.state.overview import LockWaits
 from registry.features.mesh.entries import ListConfigEntries
 from registry.features.queries.state import ExplainQuery, ListQueries
 from registry.raft.messages import Entry, EntryKind
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.base import Command, Query
 from registry.state.catalog.coordinates import ListCoordinates
 from registry.state.catalog.health import AllHealth, ChecksInState, NodeHealth

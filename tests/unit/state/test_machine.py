@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from registry.errors import Corrupt, Rejected
 from registry.raft.messages import Entry, EntryKind
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state import kv
 from registry.state import machine as machine_module
 from registry.state.backup import dump

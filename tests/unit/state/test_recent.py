@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from registry.state import kv, recent
+from registry.state import kv, recent_changes
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.records import service_topic
 from registry.state.kv import KvDeleteTree, KvSet
-from registry.state.recent import Followed, RecentChanges, RecentKind
+from registry.state.recent_changes import Followed, RecentChanges, RecentKind
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.state.topics import ALL, Topic, kv_topic, kv_tree_topic, table_topic
 from registry.values.catalog import Service
@@ -52,7 +52,7 @@ def test_changes_before_the_start_of_the_table_are_unknown() -> None:
 
 
 def test_a_full_table_drops_the_oldest_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recent, "KEY_ROWS_MAX", 2)
+    monkeypatch.setattr(recent_changes, "KEY_ROWS_MAX", 2)
     made = table(*((11 + at, kv_topic(b"%d" % at)) for at in range(4)))
     assert after(made, 11, "prefix") is None
     assert after(made, 12, "prefix") == (b"3", b"2")

@@ -19,7 +19,7 @@ def test_the_listeners_run_in_a_fixed_order() -> None:
     """A listener sees the writes of earlier ones, so another order would make replicas differ."""
     assert [each.__module__.removeprefix("registry.") for each in SCHEMA.listeners] == [
         "state.catalog.history",
-        "features.kv.versions.recording",
+        "features.kv.versions.commands",
         "features.steering.state",
         "features.appconfig.store.reports",
         "features.appconfig.rollouts.evidence",
@@ -27,7 +27,7 @@ def test_the_listeners_run_in_a_fixed_order() -> None:
         "features.console.state.availability",  # it must see what drains did
         "features.console.state.times",
         "features.queries.state",
-        "features.timeline.recording",
+        "features.timeline.commands",
     ]
 
 

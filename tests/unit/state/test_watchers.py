@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from registry.features.acl.state import explaining, legacy, login, policies, tokens
+from registry.features.acl.state import explain, legacy, login, policies, tokens
 from registry.features.appconfig.releases.applications import (
     GetOverrides,
     ListApplications,
@@ -58,7 +58,7 @@ from registry.features.queries.state import (
 from registry.features.steering.state import ReadDrains, ReadWeights
 from registry.features.timeline.queries import CheckRecords, ReadTimeline
 from registry.raft.messages import Entry, EntryKind
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state import locks
 from registry.state.acl import grants, replicas
 from registry.state.base import Command, Query
@@ -219,8 +219,8 @@ ACL_QUERIES = (
     *asked(tokens.GetOwnToken, secret=ACL_SECRETS),
     *asked(tokens.GetToken, accessor=ACL_IDS),
     *asked(tokens.GetExpandedToken, accessor=ACL_IDS),
-    *asked(explaining.GetGrant, accessor=ACL_IDS),
-    explaining.GetCallerPermissions(),
+    *asked(explain.GetGrant, accessor=ACL_IDS),
+    explain.GetCallerPermissions(),
     *asked(tokens.ListTokens, policy=("", ACL_IDS[0])),
     *asked(policies.GetPolicy, link=ACL_LINKS),
     *asked(policies.GetRole, link=ACL_LINKS),

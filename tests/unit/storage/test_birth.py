@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.storage.birth import born_at
+from registry.storage.birth_time import born_at
 from registry.storage.rocks import RocksStore
 from registry.storage.store import Batch
 

@@ -9,7 +9,7 @@ from registry.errors import ConfigError
 from registry.features.mesh.bodies import LENIENT_BODY
 from registry.http.schemas.body_readers import STRICT_BODY, integer
 from registry.http.schemas.mesh_bodies import CONNECT_KIND, PROXY_KIND
-from registry.values.fields.decoding import Converted, Dialect, Kind, ListKind, Member, ObjectKind
+from registry.values.fields.decoder import Converted, Dialect, Kind, ListKind, Member, ObjectKind
 
 DIALECTS = {
     "file": FILE,

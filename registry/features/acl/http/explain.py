@@ -18,7 +18,7 @@ from registry.api_objects.acl import (
 from registry.enums import is_one_of
 from registry.errors import InvalidRules
 from registry.features.acl.http.common import NOT_FOUND, AclRoutes, object_body
-from registry.features.acl.state.explaining import GetCallerPermissions, GetGrant
+from registry.features.acl.state.explain import GetCallerPermissions, GetGrant
 from registry.features.acl.suggestion import suggest_rules
 from registry.features.acl.usage import GatherUsageCall, ServerUsage
 from registry.http.api import ApiRequest
@@ -30,7 +30,7 @@ from registry.http.schemas.body_readers import fields, read_body, text
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.acl.grants import Grant, permissions_of
-from registry.values.fields.decoding import ListKind, ObjectKind
+from registry.values.fields.decoder import ListKind, ObjectKind
 from registry.values.text.times import time_text
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)

@@ -50,7 +50,7 @@ from registry.http.schemas.body_readers import (
 )
 from registry.http.schemas.objects import derived_from
 from registry.state.base import ReadOptions
-from registry.values.fields.decoding import MapKind
+from registry.values.fields.decoder import MapKind
 from registry.values.text.durations import format_duration
 
 routes = AclRoutes(is_namespaced=True, has_secret_ids=True)

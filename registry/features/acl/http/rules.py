@@ -17,7 +17,7 @@ from registry.http.operations import PLAIN_TEXT, TEXT, TEXT_MEDIA, Body, ErrorRe
 from registry.http.requests.bodies import UNDECODABLE, json_body, read_json
 from registry.http.requests.params import READ
 from registry.http.schemas.body_readers import STRICT_BODY, BodyError, record
-from registry.values.fields.decoding import ListKind
+from registry.values.fields.decoder import ListKind
 
 routes = AclRoutes()
 

@@ -41,7 +41,7 @@ from registry.runtime.sandbox import in_sandbox
 from registry.runtime.wall_clock import now_ms
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
-from registry.server.writing.steps import Proceed, Write, WriteStep, preparation
+from registry.server.writes.steps import Proceed, Write, WriteStep, preparation
 from registry.state.acl.tables import LOGIN_NAMES_LEVEL
 from registry.state.authors import Author, author_of
 from registry.state.base import ReadOptions, Refused, Transaction

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.characters import is_printable

@@ -24,7 +24,7 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import replace
 
-from registry.acl.filtering import Filtered
+from registry.acl.filtered_results import Filtered
 from registry.characters import is_printable
 from registry.features.appconfig.documents.sources import MEDIA, Style
 from registry.features.appconfig.serving import key_lines

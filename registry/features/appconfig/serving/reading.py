@@ -28,7 +28,7 @@ from registry.features.appconfig.serving.reporting import Outbox, known_node
 from registry.features.appconfig.store.rights import folder_of
 from registry.features.appconfig.store.secrets import ReadSecrets
 from registry.http.api import ApiRequest, ApiResponse
-from registry.http.cache.coalescing import CoalescedRead
+from registry.http.cache.coalesced_read import CoalescedRead
 from registry.http.reads import ask
 from registry.http.subjects import of_key
 from registry.runtime.background import in_background

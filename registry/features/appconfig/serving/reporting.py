@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from registry.agent.caller import Caller
 from registry.agent.facade import AgentFacade
-from registry.agent.reading import read
+from registry.agent.reads import read
 from registry.errors import Overloaded, PermissionDenied, RegistryError, ServerTooOld, Unavailable
 from registry.features.appconfig.serving.instances import WatchInstances, is_loopback
 from registry.features.appconfig.serving.query import Selection

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final
 
-from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.server.writes.steps import Proceed, Write, WriteStep
 from registry.state.base import Refused
 from registry.state.kv import KeyCommand, KeyWrite, get_entry, list_entries
 from registry.storage.store import Reader

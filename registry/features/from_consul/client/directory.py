@@ -22,26 +22,26 @@ from msgspec.structs import replace
 from registry.agent.consul_import import digest_of, imported_digests
 from registry.agent.gossip import cluster_file
 from registry.agent.local.check_states import IN_CATALOG, CheckState, store_states
+from registry.agent.local.definition_records import (
+    cannot_run_text,
+    complete_check,
+    prepare_check,
+    service_checks,
+)
 from registry.agent.local.persistence import (
     REGISTRATIONS_FILE,
     StoredCheck,
     encode_change,
     store_change,
 )
-from registry.agent.local.preparing import (
-    cannot_run_text,
-    complete_check,
-    prepare_check,
-    service_checks,
-)
 from registry.agent.records import FROM_API, LocalCheck
 from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_consul, own_directory
-from registry.config.loading import LoadedConfig
+from registry.config.loader import LoadedConfig
 from registry.config.validation_report import Finding, Verdict
 from registry.errors import ConfigError, Rejected, StorageError
+from registry.features.from_consul.client.consul_files import ConsulFiles, read_files
 from registry.features.from_consul.client.formats import TtlState
-from registry.features.from_consul.client.reading import ConsulFiles, read_files
-from registry.features.from_consul.replaced import set_aside
+from registry.features.from_consul.file_backups import set_aside
 from registry.hooks import CheckType
 from registry.plugins import Plugins
 from registry.runtime.checksummed_files import crc_path, write_checksummed

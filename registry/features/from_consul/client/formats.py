@@ -12,9 +12,9 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
+from registry.agent.local.definition_records import complete_service, critical_placeholder
 from registry.agent.local.maintenance import MAINTENANCE, maintenance_check
 from registry.agent.local.persistence import StoredCheck, StoredService
-from registry.agent.local.preparing import complete_service, critical_placeholder
 from registry.agent.records import UNUSABLE
 from registry.config.definition_reader import check_kind, service_kind
 from registry.config.definition_rules import validate_check, validate_service
@@ -24,7 +24,7 @@ from registry.hooks import CheckType
 from registry.values.catalog import is_maintenance_id
 from registry.values.definitions import CheckDefinition
 from registry.values.fields.absent_features import is_absent, is_empty
-from registry.values.fields.decoding import Kind, ListKind, ObjectKind
+from registry.values.fields.decoder import Kind, ListKind, ObjectKind
 
 #: Consul's folders. It had managed proxies until 1.5.
 SERVICES, CHECKS, STATES, PROXIES = "services", "checks", "checks/state", "proxies"

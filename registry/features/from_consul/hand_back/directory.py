@@ -28,9 +28,9 @@ from registry.config.data_dir import (
     own_directory,
 )
 from registry.errors import Corrupt, StorageError
+from registry.features.from_consul.client.consul_files import read_files
 from registry.features.from_consul.client.formats import CHECKS, SERVICES, STATES
-from registry.features.from_consul.client.reading import read_files
-from registry.features.from_consul.replaced import set_aside
+from registry.features.from_consul.file_backups import set_aside
 from registry.runtime.checksummed_files import crc_path, write_checksummed
 from registry.runtime.private_files import (
     make_private_directory,

@@ -4,7 +4,7 @@ Most agents never get such a request, so the handlers import what they need.
 """
 
 from registry.agent.facade import AgentFacade
-from registry.features.from_consul.hand_back.answers import ConsulFilesObject, ConsulFilesReport
+from registry.features.from_consul.hand_back.responses import ConsulFilesObject, ConsulFilesReport
 from registry.http.api import ApiRequest, Routes
 from registry.http.endpoints.agent_info import AGENT_WRITE
 from registry.http.operations import ErrorResponse, Parsed, QueryFlag

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from registry.config.data_dir import awaits_consul
-from registry.server.writing.steps import Proceed, Write, WriteStep
+from registry.server.writes.steps import Proceed, Write, WriteStep
 from registry.state.base import Refused
 from registry.state.freeze import SetFreeze, freeze_of
 from registry.state.machine import StateMachine

@@ -19,9 +19,9 @@ from registry.calls.cluster import FactsCall
 from registry.config.values import AgentConfig
 from registry.errors import CommandRefused, StorageError
 from registry.features.from_consul.hand_back import directory, formats, raft
-from registry.features.from_consul.hand_back.answers import ConsulFilesObject
 from registry.features.from_consul.hand_back.directory import Handover
 from registry.features.from_consul.hand_back.formats import File
+from registry.features.from_consul.hand_back.responses import ConsulFilesObject
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.state.backup.consul.versions import Version
 from registry.state.backup.dump import StateDump

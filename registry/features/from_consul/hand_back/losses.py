@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import Literal
 
 from registry.agent.facade import AgentFacade
-from registry.agent.local.preparing import service_checks
+from registry.agent.local.definition_records import service_checks
 from registry.agent.records import FROM_FILE
 from registry.config.files import ConfigSource
 from registry.config.flags import AgentFlags
 from registry.config.formats import FORMATS
-from registry.config.loading import LoadedConfig, examine_flags
+from registry.config.loader import LoadedConfig, examine_flags
 from registry.errors import StorageError
-from registry.features.from_consul.hand_back.answers import Finding
 from registry.features.from_consul.hand_back.formats import can_run, lost_members
 from registry.features.from_consul.hand_back.keeper import Records
+from registry.features.from_consul.hand_back.responses import Finding
 from registry.features.from_consul.hand_back.validation import InstalledConsul, is_for_plugins
 from registry.features.from_consul.hand_back.watches import unknown_parts
 from registry.runtime.tasks import wait_despite_cancellation

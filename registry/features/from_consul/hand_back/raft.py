@@ -17,8 +17,8 @@ from typing import IO, Any
 import msgspec
 
 from registry.config.data_dir import BARRIER, FENCE_FILE, MOVED, awaits_consul, fence_text
+from registry.features.from_consul.file_backups import set_aside
 from registry.features.from_consul.hand_back.directory import was_used
-from registry.features.from_consul.replaced import set_aside
 from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import (
     make_private_directory,

@@ -16,9 +16,9 @@ from registry.config.files import ConfigSource
 from registry.config.flags import AGENT_FLAGS, AgentFlags
 from registry.config.formats import load_hcl
 from registry.config.key_table import OLD_NAMES
-from registry.config.merging import flattened, merged, nested
+from registry.config.merge import flattened, merged, nested
 from registry.errors import StorageError
-from registry.features.from_consul.hand_back.answers import Finding
+from registry.features.from_consul.hand_back.responses import Finding
 from registry.features.from_consul.server.consul_log import (
     PROGRAM_FILE,
     PROGRAM_VARIABLE,

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from registry.config.data_dir import FENCE_FILE, MOVED, fence_text
 from registry.errors import StorageError
-from registry.features.from_consul.replaced import set_aside
+from registry.features.from_consul.file_backups import set_aside
 from registry.runtime.private_files import replace_private_file, sync_directory
 
 MOVING = b"Moving to the registry."

@@ -20,16 +20,16 @@ from registry.agent.data_directory import prepare_data_directory
 from registry.agent.roles.server import open_store
 from registry.agent.snapshot_file import pieces
 from registry.config.data_dir import MEMBERS_FILE, MOVED
-from registry.config.loading import LoadedConfig
+from registry.config.loader import LoadedConfig
 from registry.config.validation_report import Finding, Verdict
 from registry.config.values import AgentConfig
 from registry.errors import StorageError
 from registry.features.from_consul.client.directory import error_text, import_directory
-from registry.features.from_consul.replaced import set_aside
+from registry.features.from_consul.file_backups import set_aside
 from registry.features.from_consul.server import rules
 from registry.features.from_consul.server.consul_log import ConsulLog, find_program, read_log
 from registry.features.from_consul.server.fence import MOVING, is_fenced, locked_log, write_fence
-from registry.features.from_consul.server.meeting import Meeting
+from registry.features.from_consul.server.log_exchange import Meeting
 from registry.features.from_consul.snapshot.dump import convert, log_losses
 from registry.membership.addresses import format_address
 from registry.membership.serf.snapshot import replay
@@ -39,7 +39,7 @@ from registry.runtime.background import Unthrottled
 from registry.runtime.private_files import remove_tree
 from registry.server.cluster.bootstrap import Wait
 from registry.server.cluster.reconcile import SERVER_SERVICE
-from registry.server.cluster.seeding import seed_follower, seed_founder
+from registry.server.cluster.seed import seed_follower, seed_founder
 from registry.state.backup.consul.importer import Destination
 from registry.state.backup.dump import read_dump
 from registry.state.catalog.records import CHECKS, NODES, SERVICES

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from registry.calls.cluster import PeersAnswer
 from registry.raft.messages import LogPosition, Peer, VotingRole
 from registry.server.cluster.bootstrap import Wait
-from registry.server.cluster.seeding import is_seeded
+from registry.server.cluster.seed import is_seeded
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ from registry.api_objects.kv_versions import (
     RollbackStepObject,
 )
 from registry.features.kv.versions import rollback
+from registry.features.kv.versions.commands import PurgeVersions
 from registry.features.kv.versions.queries import (
     LIMIT_MAX,
     CompareVersions,
@@ -23,7 +24,6 @@ from registry.features.kv.versions.queries import (
     ListVersions,
     Revision,
 )
-from registry.features.kv.versions.recording import PurgeVersions
 from registry.features.kv.versions.storage import PRESENT, Point
 from registry.http import subjects
 from registry.http.api import ApiRequest, ApiResponse, Routes, json_response

@@ -5,7 +5,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Final
 
-from registry.features.kv.versions.recording import (
+from registry.features.kv.versions.commands import (
     CLOSING_LEVEL,
     WORK_TOPIC,
     SetVersioning,

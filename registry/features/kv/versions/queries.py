@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.kv.versions.restoring import KEYS_MAX
+from registry.features.kv.versions.restore_keys import KEYS_MAX
 from registry.features.kv.versions.storage import (
     PRESENT,
     UNKNOWN,

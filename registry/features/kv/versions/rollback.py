@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from registry.features.kv.versions.queries import CompareVersions, Difference
-from registry.features.kv.versions.restoring import RestoreKeys
+from registry.features.kv.versions.restore_keys import RestoreKeys
 from registry.http.api import ApiRequest
 from registry.http.operations import ErrorResponse
 from registry.http.reads import ask

@@ -27,8 +27,8 @@ from registry.raft.shell.engine.history.recovery import History
 from registry.raft.shell.engine.history.terms import store_terms
 from registry.raft.shell.engine.liveness.connectivity import Connectivity
 from registry.raft.shell.engine.ownership.bindings import BindingKeeper
-from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
-from registry.raft.shell.engine.snapshots.trimming import Trimming
+from registry.raft.shell.engine.snapshots.compaction import Trimming
+from registry.raft.shell.engine.snapshots.loader import SnapshotLoader
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth

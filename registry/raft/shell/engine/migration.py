@@ -10,7 +10,7 @@ from registry.raft.membership import Seal
 from registry.raft.messages import Era
 from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord
-from registry.raft.shell.engine.snapshots.loading import SnapshotLoader
+from registry.raft.shell.engine.snapshots.loader import SnapshotLoader
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.backoff import Backoff
 

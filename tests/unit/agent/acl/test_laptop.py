@@ -7,8 +7,8 @@ import pytest
 from registry.config.definition_rules import DefinitionRefused, validate_script_permission
 from registry.config.values import Acl, AgentConfig, HttpConfig
 from registry.features.queries import endpoints as query
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers
-from registry.testing.serving import make_facade
 from registry.values.definitions import CheckDefinition
 
 EVIL = "http://evil.example"

@@ -14,7 +14,7 @@ from urllib.parse import quote_plus
 import pytest
 
 from registry.agent.checks import http, tcp
-from registry.agent.checks.echoes import hide_secrets
+from registry.agent.checks.header_redaction import hide_secrets
 from registry.agent.outbound.dialer import ClientTls, Dialer
 from registry.agent.outbound.output import SearchedTail
 from registry.hooks import CheckResult

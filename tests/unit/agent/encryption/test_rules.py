@@ -20,7 +20,7 @@ from registry.rpc.connection import dial
 from registry.rpc.security import RpcSecurity
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Goodbye, Hello, RpcRequest, Side, Stream
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.access.authorities import ENCRYPT, KEY, OTHER_KEY, VERIFY, FileAuthority
 from support.access.secure_agents import config_of, security_of
 from support.timing.waiting import until

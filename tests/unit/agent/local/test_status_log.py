@@ -8,7 +8,7 @@ from registry.agent.local.state import LocalState
 from registry.config.values import AgentConfig
 from registry.hooks import CheckResult, CheckType
 from registry.values.definitions import CheckDefinition
-from registry.values.reporting.log_fields import log_line
+from registry.values.telemetry.log_fields import log_line
 from support.agents.local_agent import SECOND, running
 from support.timing.manual_clock import ManualClock
 

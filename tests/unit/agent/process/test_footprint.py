@@ -29,7 +29,7 @@ UNUSED |= {"h11"}  # uvicorn's other parser
 
 #: Code that a plain client agent does not need either.
 UNUSED_BY_CLIENTS = {"dns.message", "psutil", "rocksdict", "registry.raft.core"}
-UNUSED_BY_CLIENTS |= {"registry.server.host", "registry.server.reading.reads"}
+UNUSED_BY_CLIENTS |= {"registry.server.host", "registry.server.reads.read_runner"}
 
 #: The time of a start grows with the number of modules. These limits are about 20 above the
 #: number of our own, so a new module fits, and a new import of a whole subsystem does not.

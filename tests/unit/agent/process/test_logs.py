@@ -20,8 +20,8 @@ from registry.config import log_levels
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.redaction import redact_urls
-from registry.values.reporting.log_fields import LogFields
 from registry.values.sizes.limits import MESSAGE
+from registry.values.telemetry.log_fields import LogFields
 
 
 @pytest.fixture(autouse=True)

@@ -16,9 +16,9 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.http.endpoints import metrics as endpoints
 from registry.membership.serf.values import MemberEvent, MemberEventKind
-from registry.membership.shell.measuring import PoolMetrics
+from registry.membership.shell.metrics import PoolMetrics
 from registry.raft.ready import RaftRole
-from registry.raft.shell.measuring import EntryTimes, RaftMetrics
+from registry.raft.shell.metrics import EntryTimes, RaftMetrics
 from registry.server.peers.members import lone_server
 from registry.testing.in_process import InProcessAgent, agent_in_process
 from support.access.guarded import AS_ROOT, guarded_agent

@@ -7,7 +7,7 @@ import pytest
 
 from registry.agent.telemetry.metrics import SERIES_MAX, Aggregate, Metrics
 from registry.agent.telemetry.prometheus import render
-from registry.values.reporting.metric_specs import gauge, timer
+from registry.values.telemetry.metric_specs import gauge, timer
 
 
 class Clock:

@@ -16,7 +16,7 @@ from registry.state.catalog.records import COMPLETE_TOPIC
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvSet
 from registry.values.catalog import Service
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.agents.servers import LocalCluster
 from support.timing.waiting import until
 

@@ -5,15 +5,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from registry.agent import reading
+from registry.agent import reads
 from registry.agent.caller import Caller
 from registry.agent.result_cache import ResultCache
 from registry.errors import NoLeader
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
 from registry.values.catalog import Service
 
 WEB = ServiceHealth(name="web")
@@ -25,7 +25,7 @@ async def test_only_a_cached_read_outlasts_the_datacenter(monkeypatch: pytest.Mo
     datacenters = Mock(path={"dc2": backend}.get)
     home = make_facade(datacenters=datacenters, results=ResultCache(lambda: now_s[0]))
     await backend.write(Register(node="far", address="10.0.0.1", service=Service(name="web")))
-    cached = partial(reading.read, is_cached=True)
+    cached = partial(reads.read, is_cached=True)
     first = await cached(Caller.of(home, "").in_datacenter("dc2"), WEB, ReadOptions())
     assert len(first.value) == 1
 
@@ -38,7 +38,7 @@ async def test_only_a_cached_read_outlasts_the_datacenter(monkeypatch: pytest.Mo
         assert last.last_contact_ms >= 30_000
 
     for failing in (
-        reading.read(away, WEB, ReadOptions()),
+        reads.read(away, WEB, ReadOptions()),
         cached(away, ServiceHealth(name="never-asked"), ReadOptions()),
         cached(away, WEB, ReadOptions(mode="stale", max_stale_ms=10_000)),
         cached(away, WEB, ReadOptions(min_index=first.index + 1, wait_ms=1)),

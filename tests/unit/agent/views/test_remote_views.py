@@ -14,9 +14,9 @@ from weakref import WeakSet
 import pytest
 from msgspec.structs import replace
 
-from registry.agent import reading
+from registry.agent import reads as reads_module
 from registry.agent.client_backend import ClientBackend
-from registry.agent.reading import wait_at_any_age
+from registry.agent.reads import wait_at_any_age
 from registry.agent.roles.client import ClientRole
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views import cache, remote
@@ -39,7 +39,7 @@ from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
 from registry.server.acl.authorizer import Authorizer
 from registry.server.acl.stored_grants import StoredGrants
-from registry.server.reading.reads import Reads
+from registry.server.reads.read_runner import Reads
 from registry.server.server import Server
 from registry.server.views import subscriptions
 from registry.server.views.history import History
@@ -75,7 +75,7 @@ from registry.state.kv import KvDelete, KvGet, KvSet
 from registry.state.machine import SCHEMA, encode_query
 from registry.state.sessions import SessionList
 from registry.values.catalog import SERF_CHECK_ID, Check, Service
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.servers import LocalCluster, LocalServer, cluster_of
 from support.inputs.families import REMEDY, family_queries
@@ -424,12 +424,12 @@ async def test_a_new_cluster_need_not_reach_the_index_of_the_former(
 async def test_a_server_judges_a_cached_watch_that_is_ahead_of_its_view(
     member: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reading, "LAG_S", 0.01)
+    monkeypatch.setattr(reads_module, "LAG_S", 0.01)
     async with views_at([member.address]) as views:
         view = await followed(views, KEY)
         options = ReadOptions(min_index=1 << 50, wait_ms=600_000)
         async with asyncio.timeout(30):
-            assert isinstance(await reading.wait_at_any_age(views, view, options), ReadOptions)
+            assert isinstance(await reads_module.wait_at_any_age(views, view, options), ReadOptions)
 
 
 async def test_the_end_of_an_outage_wakes_a_watch_that_is_ahead_of_its_view() -> None:

@@ -4,11 +4,11 @@ import asyncio
 from unittest.mock import Mock
 
 from registry.agent.caller import Caller
-from registry.agent.reading import read
+from registry.agent.reads import read
 from registry.features.appconfig.serving.query import ReadSources
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
 
 
 class Counting(InstantBackend):

@@ -9,9 +9,9 @@ import pytest
 
 from registry.agent.client_backend import ClientBackend
 from registry.agent.local.state import LocalState
-from registry.agent.views import stored
+from registry.agent.views import views_file
 from registry.agent.views.outage import OutageViews
-from registry.agent.views.stored import AGE_S_MAX, Known, StoredViews, ViewFile
+from registry.agent.views.views_file import AGE_S_MAX, Known, StoredViews, ViewFile
 from registry.config.values import AgentConfig
 from registry.errors import NoLeader, WaitedTooLong
 from registry.rpc.pool import Pool, RpcPoolSettings
@@ -22,7 +22,7 @@ from registry.state.base import ReadResult
 from registry.state.catalog.health import NodeChecks
 from registry.state.machine import encode_query
 from registry.values.catalog import Check, CheckSpec
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 
 CHECK = Check(name="up", output="hunter2", definition=CheckSpec(header={"Key": ["hunter2"]}))
 
@@ -77,7 +77,7 @@ def test_a_full_file_keeps_the_reserve_and_the_real_names_that_were_used_last(
         found = views(*nodes, rows=rows)
         return {query: known._replace(used_at_s=at_s, size=200) for query, known in found.items()}
 
-    monkeypatch.setattr(stored, "BYTES_MAX", 2000)
+    monkeypatch.setattr(views_file, "BYTES_MAX", 2000)
     names = list(map(str, range(100)))
     given = {
         b"dns": used(0, *names),
@@ -99,7 +99,9 @@ async def test_a_stored_view_ends_with_its_token_or_cluster(
     file: ViewFile, tmp_path: Path, expires_ms: int, cluster: str, is_served: bool
 ) -> None:
     kept = {key: it._replace(terms=TokenTerms(expires_ms)) for key, it in views("a").items()}
-    file.write("ours dc1 off", StoredViews(views={stored.token_digest(""): kept}), Unthrottled())
+    file.write(
+        "ours dc1 off", StoredViews(views={views_file.token_digest(""): kept}), Unthrottled()
+    )
     config = AgentConfig()
     clusters = ["ours"]
     pool = Pool(Hello("dc1", "client"), RpcPoolSettings())
@@ -114,7 +116,7 @@ async def test_a_stored_view_ends_with_its_token_or_cluster(
 async def test_a_stored_view_answers_if_an_overloaded_server_refuses(
     file: ViewFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kept = StoredViews(views={stored.token_digest(""): views("a")})
+    kept = StoredViews(views={views_file.token_digest(""): views("a")})
     config = AgentConfig()
     file.write("ours dc1 off", kept, Unthrottled())
     monkeypatch.setattr(ClientBackend, "ask", AsyncMock(side_effect=WaitedTooLong))

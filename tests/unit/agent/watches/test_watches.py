@@ -23,8 +23,8 @@ from registry.http.watch_data import render_watch
 from registry.state.base import ReadOptions
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.kv import KvDelete, KvSet
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
 from registry.values.catalog import Check, Service
 from registry.values.definitions import WatchDefinition
 from support.agents.local_agent import make_local, running, service

@@ -4,7 +4,7 @@ import itertools
 import random
 from collections.abc import Iterator
 
-from registry.acl.observing import ObservingPermissions
+from registry.acl.observe_mode import ObservingPermissions
 from registry.acl.permissions import ACCESSES, NO_PERMISSIONS, READ_ALL, Permission, Permissions
 from registry.acl.rules import parse_rules
 from registry.acl.usage import (

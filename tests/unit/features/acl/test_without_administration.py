@@ -11,7 +11,7 @@ import pytest
 
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall, QueryCall
-from registry.config.loading import load_config
+from registry.config.loader import load_config
 from registry.errors import Rejected
 from registry.features.acl.state.auth_methods import AclAuthMethod
 from registry.features.acl.state.login import GetAuthMethod, SetAuthMethod

@@ -12,7 +12,7 @@ import pytest
 
 from registry.cli.init.cluster import audit_settings
 from registry.config.flags import parse_agent_flags
-from registry.config.loading import load_flags
+from registry.config.loader import load_flags
 from registry.errors import ConfigError
 from registry.hooks import Origin
 from registry.testing.change_recorder import ChangeRecorder

@@ -9,7 +9,7 @@ from html.parser import HTMLParser
 import pytest
 
 from registry.features.console.files import BUILT, PAGE
-from registry.http.responses.formatting import compress
+from registry.http.responses.encoder import compress
 
 FIRST_BYTES_MAX = 100_000
 ALL_BYTES_MAX = 390_000  # with the editor, a third of it, which is loaded on first use

@@ -15,7 +15,7 @@ import pytest
 from registry.config.values import AgentConfig, UiConfig
 from registry.hooks import PanelRequest, UiPanel, hookimpl
 from registry.plugins import Plugins, invoker, isolation
-from registry.testing.serving import builtin_plugins, make_facade, serving
+from registry.testing.api_server import builtin_plugins, make_facade, serving
 from support.plugins.plugin_context import mark_started
 
 Client = httpx.AsyncClient

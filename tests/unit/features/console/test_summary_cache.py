@@ -6,7 +6,7 @@ import pytest
 
 from registry.features.console.summary_cache import SummaryCache
 from registry.raft.messages import Entry, EntryKind
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.catalog.summaries import SumUpServices
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore

@@ -7,8 +7,8 @@ from registry.features.console.state import overview as queries
 from registry.http.endpoints import kv
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvSet
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers
-from registry.testing.serving import make_facade
 from registry.values.catalog import Service
 
 SUMMARY = "/v1/internal/ui/summary"

@@ -13,8 +13,8 @@ import pytest
 
 from registry.config.values import AgentConfig, HttpConfig, UiConfig
 from registry.features.console import files as ui_files
+from registry.testing.api_server import make_facade, serving
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade, serving
 
 PAGE = '<!doctype html><base href="/ui/"><script src="assets/main-Ab12_-xy.js"></script>'
 SCRIPT = "// " + "long " * 10_000

@@ -15,7 +15,7 @@ from registry.acl.rules import AclRule
 from registry.features.dns.name_filter import NameFilter
 from registry.features.dns.names_below import HasNamesBelow
 from registry.server import long_reads
-from registry.server.reading import paged_cache
+from registry.server.reads import paged_cache
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.queries import FindAddress
 from registry.testing.agent_thread import agent_thread

@@ -19,16 +19,16 @@ from dns.rcode import Rcode
 from registry.agent.views.local import LocalView, LocalViews
 from registry.config.values import AgentConfig, DnsConfig
 from registry.errors import NoLeader
-from registry.features.dns import answering, records, resolver
-from registry.features.dns.answering import Answerer
+from registry.features.dns import answerer, records, resolver
+from registry.features.dns.answerer import Answerer
 from registry.features.dns.messages import DnsRequest, read_question
 from registry.plugins import Plugins
 from registry.server.server import Server
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import ServiceHealth
-from registry.testing.serving import make_facade
+from registry.testing.api_server import make_facade
 from registry.values.catalog import Check, Service, Weights
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from registry.values.text.durations import SECOND
 from support.agents.servers import LocalCluster
 
@@ -276,7 +276,7 @@ async def test_how_long_views_answer_in_an_outage(
 async def test_random_names_displace_no_view_and_fill_no_memory(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(answering, "REPLY_BYTES_MAX", 20_000)
+    monkeypatch.setattr(answerer, "REPLY_BYTES_MAX", 20_000)
     client = Client(server)
     await client.ask()
     for number in range(120):

@@ -23,22 +23,23 @@ import pytest
 from dns.rcode import Rcode
 
 from registry.agent.facade import AgentFacade
-from registry.agent.process.listening import ListenAddress
+from registry.agent.process.listen_sockets import ListenAddress
 from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.local import LocalViews
 from registry.config.values import AgentConfig, DnsConfig, Ports
 from registry.errors import ConfigError, NoLeader, WaitedTooLong
-from registry.features.dns import answering, server
+from registry.features.dns import answerer as answerer_module
+from registry.features.dns import server
 from registry.features.dns.messages import read_question
 from registry.features.dns.server import DnsServer, open_socket
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.shares import Urgency
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
 from registry.values.catalog import Service
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.agents.servers import LocalCluster
 from support.platforms.linux import needs_loopback_addresses
 from support.timing.work import calls_per_iteration
@@ -327,7 +328,7 @@ async def test_a_failed_read_is_servfail(
 
 
 async def test_a_read_that_times_out_is_servfail(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(answering, "LIMIT_S", 0.05)
+    monkeypatch.setattr(answerer_module, "LIMIT_S", 0.05)
     hanging = ScriptedBackend(lambda: asyncio.sleep(3600))
     async with serving(make_facade(backend=hanging)) as running:
         assert (await ask(running.port)).rcode() == Rcode.SERVFAIL
@@ -562,7 +563,7 @@ async def test_forwarding_decodes_no_records(
     records = addresses(4000 if over_tcp else 20)
     packet = dns.message.make_query("host.example.com", "A").to_wire()
     async with scripted_recursor(lambda query: [response_to(query, records)]) as config:
-        answerer = answering.Answerer(make_facade(config=config))
+        answerer = answerer_module.Answerer(make_facade(config=config))
         response = await answerer.look_up(read_question(packet, (HOST, 1), over_tcp=over_tcp))
     assert response == response_to(packet, records)
     assert not decode.called
@@ -598,7 +599,7 @@ def answering_with(*lines: str) -> Callable[[bytes], list[bytes]]:
 async def test_recursors_answer_a_reverse_lookup_without_servers(
     read: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(answering, "LIMIT_S", 3600)
+    monkeypatch.setattr(answerer_module, "LIMIT_S", 3600)
     name = "1.2.0.192.in-addr.arpa."
     async with (
         scripted_recursor(answering_with(f"{name} PTR host.example.")) as config,
@@ -615,7 +616,7 @@ async def test_recursors_answer_a_reverse_lookup_without_servers(
 async def test_a_reverse_name_is_denied_only_during_the_outage(
     name: str, rdtype: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(answering, "FALLBACK_S", 3600)
+    monkeypatch.setattr(answerer_module, "FALLBACK_S", 3600)
     backend = await backend_with()
     name += ".in-addr.arpa."
     async with (

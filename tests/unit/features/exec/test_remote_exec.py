@@ -18,8 +18,8 @@ from registry.state.kv import KvGet
 from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionDestroy
 from registry.state.topics import kv_prefix_topic
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
-from registry.testing.serving import make_facade
 
 DEADLINE_S = 20
 

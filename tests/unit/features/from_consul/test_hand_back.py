@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from registry_consul_move.to_consul.client_back import PATH
 
-from registry.agent.local.preparing import complete_service
+from registry.agent.local.definition_records import complete_service
 from registry.agent.records import FROM_API, LocalService
 from registry.config.data_dir import CANARY_FILE, MOVED, has_consul_run, own_directory
 from registry.config.flags import AGENT_FLAGS

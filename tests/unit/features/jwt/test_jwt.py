@@ -12,7 +12,7 @@ from jwt.utils import base64url_encode
 
 from registry.features.jwt import key_sets
 from registry.features.jwt.claims import accepted_claims, valid_claims
-from registry.features.jwt.fetching import DOCUMENT_BYTES_MAX
+from registry.features.jwt.issuer_requests import DOCUMENT_BYTES_MAX
 from registry.features.jwt.key_sets import TTL_S, RemoteKeySet
 from registry.features.jwt.login import JwtLogin
 from registry.features.jwt.settings import read_settings

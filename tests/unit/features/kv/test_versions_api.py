@@ -12,14 +12,14 @@ from registry.acl.permissions import Permissions
 from registry.acl.rules import parse_rules
 from registry.app.validation import validate_paths
 from registry.config.flags import AgentFlags
-from registry.config.loading import load_flags
+from registry.config.loader import load_flags
 from registry.errors import ConfigError, Rejected
 from registry.features.kv.versions import rollback
-from registry.features.kv.versions.recording import PIECE
-from registry.features.kv.versions.restoring import RestoreKeys
+from registry.features.kv.versions.commands import PIECE
+from registry.features.kv.versions.restore_keys import RestoreKeys
 from registry.hooks import KvValidator, KvWrite, WriteRefused, hookimpl
 from registry.state.txn import KvOperation
-from registry.testing.serving import builtin_plugins
+from registry.testing.api_server import builtin_plugins
 from support.access.guarded import AS_ROOT, Guarded, guarded_agent
 from support.agents.state import newest_replica
 

@@ -5,20 +5,20 @@ from typing import Any
 
 import pytest
 
-from registry.features.kv.versions import recording, storage
+from registry.features.kv.versions import commands, storage
+from registry.features.kv.versions.commands import (
+    PIECE,
+    PurgeVersions,
+    SetVersioning,
+    TidyVersions,
+    next_work_ms,
+)
 from registry.features.kv.versions.leader import WorkTimer
 from registry.features.kv.versions.queries import (
     PAGE_BYTES_MAX,
     CompareVersions,
     FindVersion,
     ListVersions,
-)
-from registry.features.kv.versions.recording import (
-    PIECE,
-    PurgeVersions,
-    SetVersioning,
-    TidyVersions,
-    next_work_ms,
 )
 from registry.features.kv.versions.storage import DAY_MS, Limits, Point, status_of
 from registry.runtime.wall_clock import GRACE_S
@@ -97,7 +97,7 @@ def random_command(rng: random.Random, *, has_limits: bool) -> Command:
 def test_an_answer_is_the_true_earlier_state_or_a_refusal(
     seed: int, has_limits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recording, "PIECE", 1)
+    monkeypatch.setattr(commands, "PIECE", 1)
     monkeypatch.setattr(kv, "TREE_KEYS_MAX", 2)
     rng = random.Random(seed)
     replica = Replica()
@@ -170,7 +170,7 @@ def test_a_deleted_tree_costs_the_same_for_any_size_and_is_complete_at_once() ->
         before = Point(replica.index)
         tx = Transaction(counter, replica.index + 1, replica.now_ms)
         KvDeleteTree(prefix=b"config/").apply(tx)
-        recording.after_command.run(tx)
+        commands.after_command.run(tx)
 
         replica.apply(KvDeleteTree(prefix=b"config/"))
         assert rows(replica, storage.TREES)

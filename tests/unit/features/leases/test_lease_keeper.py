@@ -15,7 +15,7 @@ from registry.features.leases.state import LEASES, ExpireLeases, RegisterLease, 
 from registry.features.leases.timers import LeaseTimers
 from registry.features.steering.state import SetDrain, SetWeight
 from registry.server.host import ReplicatedState
-from registry.server.writing.steps import Write
+from registry.server.writes.steps import Write
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth

@@ -6,8 +6,8 @@ import pytest
 
 from registry.features.mesh import entry_endpoints
 from registry.features.mesh.entries import ENTRY_KINDS
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers
-from registry.testing.serving import make_facade
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ from registry.calls.datacenters import DatacenterServers
 from registry.features.queries import endpoints
 from registry.http.endpoints import catalog
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import make_facade
 
 DEFINITION = {"Name": "q", "Service": {"Service": "web"}}
 UNKNOWN = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"

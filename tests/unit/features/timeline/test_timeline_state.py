@@ -12,20 +12,20 @@ from msgspec.structs import replace
 from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
 from registry.features.timeline import storage
+from registry.features.timeline.commands import (
+    FOLDER_LIMIT,
+    OUTPUT_MAX,
+    SUBJECT_LIMIT,
+    RecordEvent,
+)
 from registry.features.timeline.queries import (
     FIRST,
     LIMIT_MAX,
     CheckRecords,
     ReadTimeline,
 )
-from registry.features.timeline.recording import (
-    FOLDER_LIMIT,
-    OUTPUT_MAX,
-    SUBJECT_LIMIT,
-    RecordEvent,
-)
 from registry.features.timeline.storage import FREQUENT, WINDOW_MS, Entry
-from registry.server.reading import reads as reading
+from registry.server.reads import read_runner as reading
 from registry.state.acl.tables import save_token
 from registry.state.authors import Author
 from registry.state.base import Command, ReadOptions, Transaction, WriteOrigin

@@ -19,9 +19,9 @@ from registry.raft.messages import Entry, EntryKind
 from registry.state.base import Command
 from registry.state.indexes import APPLIED
 from registry.state.machine import encode_command
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import make_facade
 from support.agents.state import START_MS
 from support.http_api.endpoints import TABLES
 from support.inputs.random_commands import NODE_IDS, RandomCommands, query_id, session_id

@@ -8,8 +8,8 @@ import pytest
 
 from registry.features.console.endpoints import catalog as internal_ui
 from registry.http.endpoints import catalog, coordinate, health
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import make_facade
 
 REGISTER = "/v1/catalog/register"
 DEREGISTER = "/v1/catalog/deregister"

@@ -43,9 +43,9 @@ from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 from registry.state import kv
 from registry.storage.store import Batch
+from registry.testing.api_server import OneMember
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import OneMember
 from registry.values.coordinates import Coordinate
 from registry.values.watch_types import event_index
 from support.agents.state import Replica

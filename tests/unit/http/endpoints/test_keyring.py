@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from registry.http.server import HttpServer
+from registry.testing.api_server import OneMember
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import OneMember
 from registry.values.encryption.gossip_keys import KeyOperation, PoolKeys
 
 KEY = bytes(range(16))

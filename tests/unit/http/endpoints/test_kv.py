@@ -12,8 +12,8 @@ from registry.config.values import AgentConfig, LimitsConfig
 from registry.http.endpoints import kv
 from registry.http.endpoints.kv import entry_json
 from registry.state.kv import KvEntry
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import make_facade
 
 UUID = "11111111-2222-3333-4444-555555555555"
 

@@ -6,9 +6,9 @@ import pytest
 
 from registry.calls.cluster import FactsCall, ServerFacts
 from registry.http.endpoints import autopilot, operator
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
-from registry.testing.serving import make_facade
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"
 

@@ -3,9 +3,9 @@
 import pytest
 
 from registry.state.base import Command, WriteOrigin
+from registry.testing.api_server import make_facade, serving
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade, serving
 
 
 class RecordingBackend(InstantBackend):

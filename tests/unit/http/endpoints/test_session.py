@@ -9,8 +9,8 @@ import pytest
 from registry.config.values import AgentConfig
 from registry.http.endpoints import session
 from registry.state.catalog.commands import Register
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import make_facade
 from registry.values.catalog import Check
 
 UNKNOWN = "11111111-2222-3333-4444-555555555555"

@@ -25,11 +25,11 @@ from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.health import ServiceHealth
 from registry.state.kv import KvDelete, KvDeleteTree, KvSet
 from registry.state.machine import encode_command
-from registry.state.recent import RecentChanges
+from registry.state.recent_changes import RecentChanges
+from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend
 from registry.testing.handlers import Handlers
 from registry.testing.plain_http import plain_client
-from registry.testing.serving import make_facade
 from registry.values.catalog import Service
 from support.agents.state import START_MS
 from support.http_api.endpoints import TABLES

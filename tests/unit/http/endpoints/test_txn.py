@@ -7,8 +7,8 @@ import pytest
 
 from registry.config.values import AgentConfig, LimitsConfig
 from registry.http.endpoints import kv, txn
+from registry.testing.api_server import make_facade
 from registry.testing.handlers import Handlers, header
-from registry.testing.serving import make_facade
 
 READ_FIELDS = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
 

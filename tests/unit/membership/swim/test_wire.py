@@ -6,7 +6,7 @@ import msgpack  # type: ignore[import-untyped]  # no stubs are published
 import pytest
 
 from registry.errors import RemoteProtocolError
-from registry.membership.swim.stream_reading import StreamBuffer
+from registry.membership.swim.stream_reader import StreamBuffer
 from registry.membership.swim.wire import (
     NODES_MAX,
     STREAM_BYTES_MAX,

@@ -12,7 +12,7 @@ from registry.membership.addresses import pack_ip
 from registry.membership.swim import packets
 from registry.membership.swim.crypto import Keyring
 from registry.membership.swim.packets import GossipEnvelope
-from registry.membership.swim.stream_reading import StreamBuffer
+from registry.membership.swim.stream_reader import StreamBuffer
 from registry.membership.swim.wire import (
     Ack,
     Alive,

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from registry.runtime.pacing.input_turns import InputTurns
+from registry.runtime.pacing.input_slices import InputTurns
 
 
 async def test_a_step_runs_at_once_if_none_waits() -> None:

@@ -29,7 +29,7 @@ from registry.server.cluster.bootstrap import (
     peers_answer,
 )
 from registry.server.peers.members import ServerMember, servers_of
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 from registry.values.members import Member, MemberStatus

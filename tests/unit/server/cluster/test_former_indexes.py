@@ -9,12 +9,12 @@ import pytest
 from registry.errors import NotLeader
 from registry.server.cluster.former_indexes import RISES_MAX, FormerIndexes
 from registry.server.host import ReplicatedState
-from registry.server.reading import reads
+from registry.server.reads import read_runner
 from registry.state.acl.setup import bootstrap_index
 from registry.state.base import ReadOptions
 from registry.state.cluster import FORMER_INDEX_MAX, PassFormerIndex, RaiseIndexes
 from registry.state.kv import KvGet, KvSet
-from registry.state.recent import LEADERSHIP
+from registry.state.recent_changes import LEADERSHIP
 from registry.testing.consensus import AlwaysLeader, InstantBackend
 from registry.testing.in_process import agent_in_process
 from support.agents.state import Replica
@@ -70,7 +70,7 @@ async def test_false_reports_are_limited(backend: InstantBackend, reports: Forme
 async def test_only_a_read_with_an_unknown_index_ends_early(
     backend: InstantBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reads, "RESET_WAIT_S", 0)
+    monkeypatch.setattr(read_runner, "RESET_WAIT_S", 0)
     last = backend.machine.index
     of_key = await watch(backend, 0)
     async with asyncio.TaskGroup() as group:
@@ -84,7 +84,7 @@ async def test_only_a_read_with_an_unknown_index_ends_early(
 async def test_without_a_loss_an_unknown_index_waits_as_in_consul(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(reads, "RESET_WAIT_S", 0)
+    monkeypatch.setattr(read_runner, "RESET_WAIT_S", 0)
     async with agent_in_process() as agent:
         began_s = time.monotonic()
         await agent.http.get("/v1/kv/a?index=999999&wait=300ms")
@@ -111,12 +111,12 @@ async def test_a_stale_read_beyond_the_state_goes_to_a_new_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Without a leader the read waits here, but it must not wait out its time after an election."""
-    monkeypatch.setattr(reads, "LAG_S", 0)
+    monkeypatch.setattr(read_runner, "LAG_S", 0)
     machine = Replica().machine
     consensus = AlwaysLeader(machine)
     consensus.is_leader = False
     consensus.leader_id = ""
-    server = reads.Reads(
+    server = read_runner.Reads(
         machine, consensus, hold_timeout_s=1, access=None, acl_mode_check=None, has_own_checks=None
     )
 

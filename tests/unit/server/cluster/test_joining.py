@@ -71,7 +71,7 @@ class SharedPool(FakePool):
 def next_level(monkeypatch: pytest.MonkeyPatch) -> None:
     """The servers pretend to have a level above the first, so that others can be older."""
     monkeypatch.setattr("registry.state.level.FEATURE_LEVEL", 2)
-    monkeypatch.setattr("registry.server.writing.levels.WRITING_LEVEL", 2)
+    monkeypatch.setattr("registry.server.writes.levels.WRITING_LEVEL", 2)
 
 
 class Machine:

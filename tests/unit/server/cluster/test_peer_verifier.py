@@ -15,7 +15,7 @@ from registry.raft.shell.reports import FollowerView
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
 from registry.server.cluster.peer_verifier import LEARNERS_MAX, PeerVerifier
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.timing.waiting import until
 
 LEADER = Hello("dc1", "a", "id-a", "127.0.0.1:1")

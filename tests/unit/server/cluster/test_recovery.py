@@ -37,7 +37,7 @@ from registry.server.cluster.recovery import (
     read_peers,
     recover_from_file,
 )
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.kv import KvGet, KvSet
 from registry.state.machine import StateMachine, encode_command
 from registry.storage.memory import MemoryStore

@@ -15,7 +15,7 @@ from registry.server.cluster.former_servers import (
     add_former_servers,
     read_former_servers,
 )
-from registry.server.cluster.rivals import Rivals
+from registry.server.cluster.split_brain import Rivals
 from registry.values.members import MemberStatus
 
 OWN = Peer("own", "10.0.0.1:8300")
@@ -51,7 +51,7 @@ async def first_round(
     )
     with pytest.MonkeyPatch.context() as patch, suppress(asyncio.CancelledError):
         pause = AsyncMock(side_effect=asyncio.CancelledError)
-        patch.setattr("registry.server.cluster.rivals.is_set_within", pause)
+        patch.setattr("registry.server.cluster.split_brain.is_set_within", pause)
         await rivals.run()
     return ask.called, bool(rivals.conflict)
 

@@ -12,8 +12,8 @@ from registry.raft.messages import Peer
 from registry.raft.ready import RaftRole
 from registry.raft.shell.disk import DiskLog, ServerIdentity
 from registry.server.cluster.recovery import recover_from_file
-from registry.server.cluster.seeding import seed_follower
-from registry.server.skipping import log_failure
+from registry.server.cluster.seed import seed_follower
+from registry.server.skipped_entries import log_failure
 from registry.state.machine import StateMachine
 from registry.storage.memory import MemoryStore
 

@@ -36,8 +36,8 @@ from registry.state.kv import KvGet, KvSet
 from registry.state.lock_commands import KvLock
 from registry.state.sessions import SessionCreate, SessionInfo, SessionRenew
 from registry.state.txn import TxnRead
-from registry.values.reporting.recorder import NullRecorder
 from registry.values.sizes.value_room import HOW_TO_RAISE
+from registry.values.telemetry.recorder import NullRecorder
 from support.agents.servers import LONG_HOLD_S, LocalCluster, LocalServer, client_of, cluster_of
 from support.runs.campaign import assert_in_time
 from support.timing.waiting import until

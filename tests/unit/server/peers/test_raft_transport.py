@@ -27,7 +27,7 @@ from registry.server.peers.raft_transport import encode_message
 from registry.state.base import ReadOptions
 from registry.state.kv import KvGet, KvSet
 from registry.testing.ports import free_ports
-from registry.values.reporting.recorder import NullRecorder
+from registry.values.telemetry.recorder import NullRecorder
 from support.agents.hosts import LOCAL_POOL
 from support.agents.servers import LocalCluster, cluster_of
 from support.agents.state import checksum

@@ -11,7 +11,7 @@ import pytest
 from registry.enums import Verb
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import in_background
-from registry.server.skipping import log_failure
+from registry.server.skipped_entries import log_failure
 from registry.state.backup.restore import (
     DropRestore,
     StagePiece,

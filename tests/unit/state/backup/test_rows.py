@@ -17,7 +17,7 @@ from registry.features.appconfig.releases.branches import RecordCommit
 from registry.features.appconfig.rollouts.commands import AdvanceRollout
 from registry.features.appconfig.rollouts.records import STARTING, Instance
 from registry.features.appconfig.store.commits import Commit
-from registry.features.kv.versions.recording import PIECE, SetVersioning, TidyVersions
+from registry.features.kv.versions.commands import PIECE, SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry

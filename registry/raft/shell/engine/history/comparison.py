@@ -10,7 +10,7 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.engine import records
 from registry.raft.shell.engine.connection import LogConnection
-from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.engine_generation import Generations
 from registry.raft.shell.engine.history.terms import has_other_terms
 from registry.raft.shell.inbox import Inbox
 

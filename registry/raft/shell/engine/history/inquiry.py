@@ -14,7 +14,7 @@ from registry.raft.messages import (
     Sealed,
 )
 from registry.raft.shell.engine.connection import LogConnection
-from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.engine_generation import Generations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 

@@ -20,7 +20,7 @@ from registry.raft.membership import find_server, voter_ids
 from registry.raft.messages import LogQuestion, LogReport, Probe, Sealed
 from registry.raft.shell.engine.connection import LogConnection, new_holder_name
 from registry.raft.shell.engine.history.comparison import MANUAL, Comparison, EntriesLost
-from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.engine_generation import Generations
 from registry.raft.shell.engine.history.inquiry import Inquiry
 from registry.raft.shell.engine.history.refill import Refill
 from registry.raft.shell.inbox import Inbox

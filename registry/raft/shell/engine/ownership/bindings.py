@@ -28,7 +28,7 @@ from registry.errors import EngineUnavailable
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.shell.disk import Owner
 from registry.raft.shell.engine.connection import LogConnection
-from registry.raft.shell.engine.history.generations import Generations
+from registry.raft.shell.engine.history.engine_generation import Generations
 from registry.raft.shell.engine.liveness.presence import Presence, Survey
 from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord
 from registry.raft.shell.parts import ShellParts
@@ -56,7 +56,7 @@ class Binding(msgspec.Struct, frozen=True):
     """Identifies the data directory that may act as a server id. Stored in the engine as JSON."""
 
     owner_term: int  # the term of the last takeover; 0 if there was none
-    born_at: int  # when the data directory was created (`registry.storage.birth`)
+    born_at: int  # when the data directory was created (`registry.storage.birth_time`)
     address: str
     index: int  # the last index that is durable on the server's disk
 

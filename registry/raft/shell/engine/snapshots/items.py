@@ -4,7 +4,7 @@
     pieces/<epoch>/<id>/<n>   the bytes of `Machine.dump`, cut up and compressed
 
 The pieces are written first and the manifest last, so the engine has a complete snapshot at every
-moment. `trimming` decides when. All calls raise `EngineUnavailable`.
+moment. `compaction` decides when. All calls raise `EngineUnavailable`.
 """
 
 import asyncio

@@ -13,10 +13,10 @@ from registry.agent.views.view import Views
 from registry.errors import OverLimit
 from registry.features.appconfig.serving import reading
 from registry.features.appconfig.serving.query import ReadSources
-from registry.http.cache.coalescing import CoalescedRead
+from registry.http.cache.coalesced_read import CoalescedRead
 from registry.http.dispatch import pipeline
 from registry.runtime.sandbox import in_sandbox
-from registry.server.reading.cache_validator import CacheValidator
+from registry.server.reads.cache_validator import CacheValidator
 from support.access.configured import after, client_of, get, override, release
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.timing.waiting import until
