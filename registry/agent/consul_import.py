@@ -14,7 +14,7 @@ import msgspec
 
 from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_move, own_directory
 from registry.config.loader import LoadedConfig
-from registry.config.validation_report import Finding
+from registry.config.validation_report import KeyReport
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError, Rejected, StorageError
 from registry.hooks import CheckType, LoginType
@@ -78,7 +78,7 @@ class ConsulImport:
         Raises `StorageError` and `ConfigError`.
         """
 
-    def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
+    def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[KeyReport]:
         """Return what `import_directory` would import, and what not. Consul may still run."""
         return []
 

@@ -22,7 +22,7 @@ from registry.agent.telemetry.metrics import Metrics
 from registry.agent.views.view import Views
 from registry.config.flags import AgentFlags
 from registry.config.reload_plan import ReloadReport
-from registry.config.validation_report import Finding, of_warning, warning_lines
+from registry.config.validation_report import KeyReport, of_warning, warning_lines
 from registry.config.values import AgentConfig
 from registry.plugins import Plugins
 from registry.raft.shell.reports import LogStatus
@@ -146,7 +146,7 @@ class AgentFacade:
     _parts: dict[type, Any] = field(default_factory=dict, repr=False)
     _warnings: LogLimiter = field(default_factory=lambda: LogLimiter(WARNINGS_MAX), repr=False)
 
-    def warn_of_registration(self, warnings: Iterable[str | Finding]) -> None:
+    def warn_of_registration(self, warnings: Iterable[str | KeyReport]) -> None:
         """Log each warning at most once a minute, because a client may register again and again."""
         for line in filter(self._warnings.allows, warning_lines(map(of_warning, warnings))):
             logger.warning("%s", line)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:  # client agents do not load the server
     from registry.server.host import CallTable, ReplicatedState
 
 #: The plugin, handler and permission of the core's own call (`self_checks.dry_run_start`).
-TRIAL_START: Final[tuple[str, str, RequiredPermission]] = (
+DRY_RUN_START: Final[tuple[str, str, RequiredPermission]] = (
     BUILTIN,
     "trial-start",
     ("operator", "", "read"),
@@ -90,14 +90,14 @@ async def send_call(
 
 
 def plugin_call_table(
-    plugins: Plugins, trial_start: Callable[[bytes], Awaitable[bytes]] | None = None
+    plugins: Plugins, dry_run: Callable[[bytes], Awaitable[bytes]] | None = None
 ) -> CallTable:
     """Return a server's RPC handlers for plugin calls. They always use the current plugins."""
 
     async def on_any_server(state: ReplicatedState, call: PluginCall) -> bytes:
         message = call.message
-        if trial_start and (message.plugin, message.handler, message.needs) == TRIAL_START:
-            return await trial_start(message.request)
+        if dry_run and (message.plugin, message.handler, message.needs) == DRY_RUN_START:
+            return await dry_run(message.request)
         return await _answer(plugins, "server", state, call)
 
     return {

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from registry.acl.permissions import NO_PERMISSIONS
 from registry.agent.caller import Caller
 from registry.agent.result_cache import RECENT_S
-from registry.agent.views.freshness import CURRENT, Demand
+from registry.agent.views.freshness import CURRENT, RequiredFreshness
 from registry.agent.views.renderings import FromView
 from registry.agent.views.view import AGE_S_MIN, View, Views
 from registry.errors import TokenNotFound, Unavailable
@@ -135,7 +135,7 @@ async def read_shared[T](
     route = route_for(caller, query, options, is_cached)
     outcome = await follow_route(route, caller, query, options)
     if isinstance(outcome, ViewAnswer):
-        source = FromView(outcome.view, Demand.of(options, is_cached=True))
+        source = FromView(outcome.view, RequiredFreshness.of(options, is_cached=True))
         return Found(outcome.view.result_now(options.mode), source)
     if isinstance(outcome, ReadOptions):
         return Found(await _ask_server(caller, query, outcome))
@@ -196,7 +196,7 @@ async def _wait_while_current[T](
             break
         if wait.has_news(view) or wait.is_over:
             # Only a server can enforce `max_stale` exactly.
-            if options.max_stale_ms is None and view.meets(Demand.of(options)):
+            if options.max_stale_ms is None and view.meets(RequiredFreshness.of(options)):
                 return ViewAnswer(view, has_waited=True)
             break
         await wait.for_change(view)
@@ -225,7 +225,7 @@ async def wait_at_any_age[T](
         if views.peek(view.query, view.token) is None and not views.has_room():
             return wait.rest()  # or the waiters would evict each other's views without end
         view = await views.open(view.query, view.token)
-    return view if view.meets(Demand.of(options, is_cached=True)) else wait.rest()
+    return view if view.meets(RequiredFreshness.of(options, is_cached=True)) else wait.rest()
 
 
 def _is_lock(result: ReadResult) -> bool:
@@ -383,7 +383,7 @@ async def fetch_or_cached[T](
     if permissions is NO_PERMISSIONS:
         return await fetch(), None
     name = caller.token, key, caller.datacenter, options
-    age_max_s = Demand.of(options).age_s_max
+    age_max_s = RequiredFreshness.of(options).age_s_max
     is_reserved = caller.token in caller.agent.acl.tokens.implicit()
     return await caller.agent.servers.results.recent(
         name, fetch, age_max_s, permissions, is_reserved=is_reserved

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from registry.agent.views.freshness import Demand, may_answer
+from registry.agent.views.freshness import RequiredFreshness, may_answer
 from registry.agent.views.table import ViewKey, ViewTable
 from registry.errors import NoPath, Unavailable
 from registry.runtime.single_flight import SingleFlight
@@ -177,6 +177,8 @@ class ResultCache:
         if (entry := self._entries.get(digest)) is None:
             return None
         age_s = self._clock() - entry.fetched_at_s
-        below_limit = Demand(age_s_max=math.nextafter(min(limit_s, AGE_S_MAX), -math.inf))
+        below_limit = RequiredFreshness(
+            age_s_max=math.nextafter(min(limit_s, AGE_S_MAX), -math.inf)
+        )
         is_valid = may_answer(below_limit, "stale", age_s, entry.permissions is permissions)
         return (entry.value, age_s) if is_valid else None

@@ -271,7 +271,7 @@ def inspect_archive(
         size = state.seek(0, io.SEEK_END)
         if restore:
             validate_room(Path(tempfile.gettempdir()), size, data_dir)
-            _restore_on_trial(state, throttle)
+            _dry_run_restore(state, throttle)
     index = meta.get("Index")
     term = meta.get("Term")
     if not (isinstance(index, int) and isinstance(term, int)):
@@ -286,7 +286,7 @@ def inspect_archive(
     )
 
 
-def _restore_on_trial(state: IO[bytes], throttle: Throttle) -> None:
+def _dry_run_restore(state: IO[bytes], throttle: Throttle) -> None:
     """Test a restore: write the dump to a temporary store, reopen the store, and compare."""
 
     def pairs() -> Iterator[tuple[bytes, bytes]]:

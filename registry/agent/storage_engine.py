@@ -101,7 +101,7 @@ def open_with_own_engine(setting: str, directory: Path, plugins: Plugins) -> Sto
 def validate_engine_sizes(engine: StorageEngine, parent: Path | None = None) -> None:
     """Raise `ConfigError` if a plugin's engine cannot store all that a client may write.
 
-    The trial uses a temporary store in `parent`, by default in TMPDIR.
+    The dry run uses a temporary store in `parent`, by default in TMPDIR.
     """
     if not isinstance(engine, IsolatedEngine):
         return

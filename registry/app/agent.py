@@ -26,7 +26,7 @@ from registry.agent.process.listen_sockets import PortUse, early_sockets, valida
 from registry.agent.process.signals import EarlySignals
 from registry.agent.process.startup import (
     BROKEN_PLUGIN,
-    TRIAL_REPORT,
+    DRY_RUN_REPORT,
     AgentStartup,
     error_places,
     read_startup,
@@ -101,7 +101,7 @@ def try_start() -> NoReturn:
     except (ConfigError, OtherFormat) as error:
         reason = str(error)[:_REPORT_CHARACTERS_MAX]
         places = error_places(error) if isinstance(error, ConfigError) else "data_dir"
-    start_state.stdout().write(f"\n{reason}{TRIAL_REPORT}{places[:_REPORT_CHARACTERS_MAX]}\n")
+    start_state.stdout().write(f"\n{reason}{DRY_RUN_REPORT}{places[:_REPORT_CHARACTERS_MAX]}\n")
     start_state.stdout().flush()
     os._exit(1 if places else 0)  # a plugin's thread must not keep the process alive
 

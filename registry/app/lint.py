@@ -21,7 +21,7 @@ from registry.config.definition_rules import STATUSES, address_warnings, check_e
 from registry.config.dialects import FILE
 from registry.config.files import ConfigSource
 from registry.config.formats import repeated_keys
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.errors import ConfigError, escape_bytes
 from registry.plugins import Plugins
 from registry.programs.start_errors import foreseen_start_error
@@ -39,7 +39,7 @@ _OF_INTERVAL_CHECKS = ("interval", "timeout", "success_before_passing", "failure
 class _Mistake(NamedTuple):
     key: str  # its path inside the definition
     text: str
-    verdict: Verdict = Verdict.WARNING
+    verdict: KeyStatus = KeyStatus.WARNING
 
 
 class Linter:
@@ -55,11 +55,11 @@ class Linter:
         self._ids = {service.id or service.name for service in services}
         self._id_by_name = {service.name: service.id for service in services}
 
-    def findings(self, source: ConfigSource) -> Iterator[Finding]:
+    def findings(self, source: ConfigSource) -> Iterator[KeyReport]:
         """Yield the mistakes of one file. Skips definitions that loading already refuses."""
         for path, line in repeated_keys(source.text):
             text = f"{path} is written twice, and only the last one counts; {_merge_hint(path)}"
-            yield Finding(Verdict.WARNING, path, text, escape_bytes(f"{source.name}:{line}"))
+            yield KeyReport(KeyStatus.WARNING, path, text, escape_bytes(f"{source.name}:{line}"))
         lint = {"services": self._service, "checks": self._top_check, "watches": self._watch}
         for kind, entries in source.decoded.definitions.items():
             for where, mapping in entries:
@@ -67,8 +67,8 @@ class Linter:
                     mistakes = chain(_case_duplicates(mapping), lint[kind](_set_keys(mapping)))
                     for key, text, verdict in mistakes:
                         path = f"{where}.{key}"
-                        reason = text if verdict is Verdict.NO_EFFECT else f"{path} {text}"
-                        yield Finding(verdict, path, reason, source.locate(path))
+                        reason = text if verdict is KeyStatus.NO_EFFECT else f"{path} {text}"
+                        yield KeyReport(verdict, path, reason, source.locate(path))
         yield from _check_beside_service(source)
 
     def _service(self, given: Mapping[str, Any]) -> Iterator[_Mistake]:
@@ -86,13 +86,13 @@ class Linter:
             yield from (each._replace(key=f"{where}.{each.key}") for each in mistakes)
             if _owner(check) not in (None, service.id or service.name):
                 text = "a check inside a service belongs to that service; move it to the top level"
-                yield _Mistake(f"{where}.service_id", text, Verdict.NO_EFFECT)
+                yield _Mistake(f"{where}.service_id", text, KeyStatus.NO_EFFECT)
 
     def _top_check(self, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         yield from self._check(given)
         if "deregister_critical_service_after" in given and not _owner(given):
             text = "the check belongs to no service"
-            yield _Mistake("deregister_critical_service_after", text, Verdict.NO_EFFECT)
+            yield _Mistake("deregister_critical_service_after", text, KeyStatus.NO_EFFECT)
 
     def _check(self, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         check = read_check(given, source="file", check_types=self._types)
@@ -105,7 +105,7 @@ class Linter:
             yield _Mistake("method", f'is sent as written; write "{check.method.upper()}"')
         if check.failures_before_warning > max(check.failures_before_critical, 1):
             text = "the check turns critical first; raise failures_before_critical"
-            yield _Mistake("failures_before_warning", text, Verdict.NO_EFFECT)
+            yield _Mistake("failures_before_warning", text, KeyStatus.NO_EFFECT)
         alias = check.alias_service
         if not check.alias_node and alias in self._id_by_name and alias not in self._ids:
             text = f'takes the id of a service, not its name; write "{self._id_by_name[alias]}"'
@@ -120,14 +120,14 @@ class Linter:
             unused.update(_OF_INTERVAL_CHECKS)
         for name in sorted(unused.intersection(given)):
             remedy = 'give it a check of its own in "checks"' if name in fields else "remove it"
-            yield _Mistake(name, f'a check with "{key}" ignores it; {remedy}', Verdict.NO_EFFECT)
+            yield _Mistake(name, f'a check with "{key}" ignores it; {remedy}', KeyStatus.NO_EFFECT)
 
     def _watch(self, given: Mapping[str, Any]) -> Iterator[_Mistake]:
         watch = read_watch(given, handlers=self._handlers)
         names = ("key", "prefix", "service", "name", "app", "token", "datacenter")
         yield from _placeholders(given, *names)
         if not WATCH_TYPES[watch.type].path:
-            yield _Mistake("type", "there is no service mesh to watch", Verdict.NO_EFFECT)
+            yield _Mistake("type", "there is no service mesh to watch", KeyStatus.NO_EFFECT)
         if watch.state not in ("", "any", *STATUSES):
             yield _Mistake("state", f"matches no check; write one of any, {', '.join(STATUSES)}")
         if watch.key.endswith(("/", "*")):
@@ -165,7 +165,7 @@ def _merge_hint(path: str) -> str:
     return f'list both in "{name}s": [...]' if name in ("service", "check") else "merge the two"
 
 
-def _check_beside_service(source: ConfigSource) -> Iterator[Finding]:
+def _check_beside_service(source: ConfigSource) -> Iterator[KeyReport]:
     """Warn if the only service of a file has no check, and checks of the node stand beside it."""
     services = [_set_keys(each) for _, each in source.decoded.definitions["services"]]
     checks = source.decoded.definitions["checks"]
@@ -177,7 +177,7 @@ def _check_beside_service(source: ConfigSource) -> Iterator[Finding]:
             f"{where} is outside the service, so its failure takes out every service of the node;"
             " move it into the service, or into a file of its own if you mean that"
         )
-        yield Finding(Verdict.WARNING, where, text, source.locate(where))
+        yield KeyReport(KeyStatus.WARNING, where, text, source.locate(where))
 
 
 def _placeholders(given: Mapping[str, Any], *keys: str) -> list[_Mistake]:
@@ -238,7 +238,7 @@ def _command(args: Sequence[str], *, runs_here: bool = True) -> Iterator[_Mistak
     elif re.fullmatch(r"(.*/)?(ba|da)?sh", program) and _has_lost_words(args):
         yield _Mistake("args", 'runs only the first item after "-c"; join the command in one item')
     elif runs_here and (reason := _program_error(program)):
-        yield _Mistake("args", reason, Verdict.FAILS_HERE)
+        yield _Mistake("args", reason, KeyStatus.FAILS_HERE)
 
 
 def _has_lost_words(args: Sequence[str]) -> bool:

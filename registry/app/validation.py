@@ -36,7 +36,7 @@ from registry.config.loader import (
     read_sources,
 )
 from registry.config.protections import lost_protections, protections_error
-from registry.config.validation_report import Finding, Verdict, of_warning
+from registry.config.validation_report import KeyReport, KeyStatus, of_warning
 from registry.errors import ConfigError, StorageError, escape_bytes
 from registry.http.watch_filters import filter_error
 from registry.plugins import Plugins
@@ -56,7 +56,7 @@ class Validation(NamedTuple):
     `errors` omits problems that exist only on this host. `findings` includes them.
     """
 
-    findings: list[Finding]
+    findings: list[KeyReport]
     errors: ErrorCollector
 
 
@@ -106,7 +106,7 @@ def validate_paths(
     key_findings = loaded.key_findings
     if not any(map(os.path.isdir, flags.paths)):  # the installation is no fault of a single file
         key_findings = tuple(
-            each._replace(verdict=Verdict.WARNING) if each.subject == PACKAGES else each
+            each._replace(verdict=KeyStatus.WARNING) if each.subject == PACKAGES else each
             for each in key_findings
         )
     settings = [*key_findings, *_keys(sources)]
@@ -120,7 +120,7 @@ def validate_paths(
     errors.found += (
         located(sources, ConfigError(each.reason, field=each.subject))
         for each in key_findings
-        if each.verdict is Verdict.FAILS
+        if each.verdict is KeyStatus.FAILS
     )
     return Validation(
         [each for each in _without_disproved(findings) if each.place != COMMAND_LINE],
@@ -139,7 +139,7 @@ def installed_schema(plugin_dirs: Sequence[str] = ()) -> Schema:
         return definition_schema(plugins.check_types(), handlers)
 
 
-def _mistakes(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
+def _mistakes(examination: Examination, plugins: Plugins) -> Iterator[KeyReport]:
     """Report what the agent would accept, but drop or never make work."""
     loaded = examination.loaded
     linter = Linter(plugins, loaded.services)
@@ -147,12 +147,12 @@ def _mistakes(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
         yield from linter.findings(source)
 
 
-def _empty_files(read: Sequence[ConfigSource]) -> list[Finding]:
+def _empty_files(read: Sequence[ConfigSource]) -> list[KeyReport]:
     """Warn of each empty file. Raises `ConfigError` if there is no other file."""
     names = [source.name for source in read if source.content is Content.EMPTY]
     if len(names) == len(read):
         ErrorCollector([ConfigError(_EMPTY, file=name) for name in names]).raise_any()
-    return [Finding(Verdict.WARNING, "file", _EMPTY, escape_bytes(name)) for name in names]
+    return [KeyReport(KeyStatus.WARNING, "file", _EMPTY, escape_bytes(name)) for name in names]
 
 
 def _is_only_a_part(
@@ -182,7 +182,7 @@ def _omits_files(
     return _are_files(flags, read) and any(map(os.path.exists, others))
 
 
-def _examine_protections(examination: Examination, omits_files: bool) -> list[Finding]:
+def _examine_protections(examination: Examination, omits_files: bool) -> list[KeyReport]:
     """Add an error for missing protections, or return warnings if other files may have them."""
     loaded, _, errors, is_finalized = examination
     if not is_finalized:
@@ -208,21 +208,21 @@ def _add_start_errors(examination: Examination, plugins: Plugins) -> None:
     errors.found += (each.error for each in lost_checks(loaded))
 
 
-def _examine_plugins(examination: Examination, plugins: Plugins) -> list[Finding]:
+def _examine_plugins(examination: Examination, plugins: Plugins) -> list[KeyReport]:
     """Add an error for each plugin that cannot be loaded. Return their other faults as warnings."""
     if examination.is_finalized:  # otherwise the plugins have not got their settings
         plugins.collect_of_third_parties()
     broken = plugins.load_errors()
     examination.errors.found += broken.values()
     return [
-        Finding(Verdict.WARNING, "plugins", f"plugin {each['Name']}: {error}")
+        KeyReport(KeyStatus.WARNING, "plugins", f"plugin {each['Name']}: {error}")
         for each in plugins.report()
         if each["Name"] not in broken and each["Configured"]
         for error in each["Errors"]
     ]
 
 
-def _previewed_import(examination: Examination, plugins: Plugins) -> list[Finding]:
+def _previewed_import(examination: Examination, plugins: Plugins) -> list[KeyReport]:
     """Report what importing the data directory of a Consul client would do.
 
     Failures are added to `examination.errors`. The other findings are returned.
@@ -230,12 +230,12 @@ def _previewed_import(examination: Examination, plugins: Plugins) -> list[Findin
     loaded, _, errors, is_finalized = examination
     findings = consul_import(plugins).preview(loaded, plugins) if is_finalized else []
     for each in findings:
-        if each.verdict is Verdict.FAILS:
+        if each.verdict is KeyStatus.FAILS:
             errors.add(ConfigError(each.reason, file=each.place))
-    return [each for each in findings if each.verdict is not Verdict.FAILS]
+    return [each for each in findings if each.verdict is not KeyStatus.FAILS]
 
 
-def _stored_checks(examination: Examination, plugins: Plugins) -> Iterator[Finding]:
+def _stored_checks(examination: Examination, plugins: Plugins) -> Iterator[KeyReport]:
     """Report each check in the data directory that would be critical after a restart.
 
     If the check's plugin is loaded, this is a failure, which is added to `examination.errors`. The
@@ -249,7 +249,9 @@ def _stored_checks(examination: Examination, plugins: Plugins) -> Iterator[Findi
     try:
         unusable = list(validator.unusable_stored_checks(loaded))
     except (StorageError, ValueError) as error:  # ValueError: no valid path
-        yield Finding(Verdict.WARNING, "data_dir", f"the stored checks are not examined: {error}")
+        yield KeyReport(
+            KeyStatus.WARNING, "data_dir", f"the stored checks are not examined: {error}"
+        )
         return
     for check, cause in unusable:
         owner = f'the service "{check.service_id}"' if check.service_id else "the node"
@@ -262,39 +264,39 @@ def _stored_checks(examination: Examination, plugins: Plugins) -> Iterator[Findi
             continue
         if kind is None:
             text += "; if the agent has the flag -plugin-dir, give it to validate too"
-        yield Finding(Verdict.WARNING, f"check {check.id}", text, config.data_dir)
+        yield KeyReport(KeyStatus.WARNING, f"check {check.id}", text, config.data_dir)
 
 
-def _invalid_filters(loaded: LoadedConfig) -> Iterator[Finding]:
+def _invalid_filters(loaded: LoadedConfig) -> Iterator[KeyReport]:
     """Report watches with an invalid filter. As in Consul, the agent starts in spite of them."""
     findings = (each for each in loaded.definition_findings if each.subject.startswith("watch "))
     for watch, finding in zip(loaded.watches, findings, strict=True):
         if watch.filter and (reason := filter_error(watch)):
-            yield finding._replace(verdict=Verdict.NO_EFFECT, reason=reason)
+            yield finding._replace(verdict=KeyStatus.NO_EFFECT, reason=reason)
 
 
-def _failure(error: ConfigError) -> Finding:
-    verdict = Verdict.FAILS_HERE if isinstance(error, MissingOnHost) else Verdict.FAILS
+def _failure(error: ConfigError) -> KeyReport:
+    verdict = KeyStatus.FAILS_HERE if isinstance(error, MissingOnHost) else KeyStatus.FAILS
     reason = str(error).removeprefix(f"{error.file}: ")
-    return Finding(verdict, error.field or "", reason, error.file or "")
+    return KeyReport(verdict, error.field or "", reason, error.file or "")
 
 
-def _place(sources: Sequence[ConfigSource], finding: Finding) -> str:
+def _place(sources: Sequence[ConfigSource], finding: KeyReport) -> str:
     return located(sources, ConfigError("", field=finding.subject)).file or ""
 
 
-def _without_disproved(findings: Sequence[Finding]) -> list[Finding]:
+def _without_disproved(findings: Sequence[KeyReport]) -> list[KeyReport]:
     """Drop the finding "works" for each subject that another finding shows not to work."""
-    harmless = (Verdict.WORKS, Verdict.WARNING)
+    harmless = (KeyStatus.WORKS, KeyStatus.WARNING)
     judged = {(each.subject, each.place) for each in findings if each.verdict not in harmless}
     return [
         each
         for each in findings
-        if each.verdict is not Verdict.WORKS or (each.subject, each.place) not in judged
+        if each.verdict is not KeyStatus.WORKS or (each.subject, each.place) not in judged
     ]
 
 
-def _keys(sources: Sequence[ConfigSource]) -> Iterator[Finding]:
+def _keys(sources: Sequence[ConfigSource]) -> Iterator[KeyReport]:
     for source in sources:
         for path in source.written():
-            yield Finding(Verdict.WORKS, path, place=source.locate(path))
+            yield KeyReport(KeyStatus.WORKS, path, place=source.locate(path))

@@ -4,13 +4,13 @@ import msgspec
 
 from registry.calls.base import Call, LeaderCall
 from registry.raft.membership import Seal
-from registry.raft.messages import Era
+from registry.raft.messages import LogGeneration
 from registry.state.acl.declarations import any_token, needs
 
 
 class MigrationReport(msgspec.Struct, frozen=True, array_like=True):
-    former: Era
-    era: Era = msgspec.field(name="segment")
+    former: LogGeneration
+    log_generation: LogGeneration = msgspec.field(name="segment")
     behind: list[str]  # names of the servers that have not confirmed their move
 
 
@@ -41,10 +41,10 @@ class SealCall(Call[None], frozen=True, array_like=True):
 
 
 class MovedCall(Call[None], frozen=True, array_like=True):
-    """Waits until a server has migrated to `era` and knows a leader. Raises `TimedOut`."""
+    """Waits until a server is in `log_generation` and knows a leader. Raises `TimedOut`."""
 
     method = "raft.moved"
     authorize = any_token
     ignores_token = True
 
-    era: Era = msgspec.field(name="segment")
+    log_generation: LogGeneration = msgspec.field(name="segment")

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from registry.config.check_types import schedules
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig
 from registry.enums import KnownStatus
 from registry.errors import ConfigError, TooLarge
@@ -222,8 +222,8 @@ def with_minimums(
     return check, warnings
 
 
-def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
-    warnings: list[str | Finding] = [*dns_warnings("service name", service.name)]
+def service_warnings(service: ServiceDefinition) -> list[str | KeyReport]:
+    warnings: list[str | KeyReport] = [*dns_warnings("service name", service.name)]
     if "." in service.name and fits_dns(service.name):
         tag, _, other = service.name.rpartition(".")
         warnings.append(
@@ -234,7 +234,7 @@ def service_warnings(service: ServiceDefinition) -> list[str | Finding]:
     if "SidecarService" in (service.connect or ()):
         what = f"connect.sidecar_service of service {service.name!r}"
         reason = "no sidecar is registered, because there is no service mesh"
-        warnings.append(Finding(Verdict.NO_EFFECT, what, reason))
+        warnings.append(KeyReport(KeyStatus.NO_EFFECT, what, reason))
     return warnings
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from registry.config.data_dir import own_directory
 from registry.config.tls import LISTENERS
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig
 from registry.errors import Rejected
 from registry.values.encryption.certificate_names import client_name_error, covers, server_name
@@ -77,7 +77,7 @@ def _lacks_server_name(config: AgentConfig) -> bool:
     return not is_unreadable and not has_server_name(config)
 
 
-def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> AgentConfig:
+def without_unusable_tls(config: AgentConfig, warnings: list[str | KeyReport]) -> AgentConfig:
     """Drop TLS settings that lack a certificate or a private key, with a warning for each.
 
     Consul starts despite such settings, so we do too. `tls_errors` still refuses a server that
@@ -90,12 +90,12 @@ def without_unusable_tls(config: AgentConfig, warnings: list[str | Finding]) -> 
                 ("key_file", "cert_file") if settings.key_file else ("cert_file", "key_file")
             )
             reason = f"{other} is not set, so tls.{name} does not use it"
-            warnings.append(Finding(Verdict.NO_EFFECT, f"tls.{name}.{key}", reason))
+            warnings.append(KeyReport(KeyStatus.NO_EFFECT, f"tls.{name}.{key}", reason))
             settings = replace(settings, cert_file="", key_file="")
             config = replace(config, tls=replace(config.tls, **{name: settings}))
     if config.server and config.auto_encrypt.allow_tls and not config.tls.internal_rpc.cert_file:
         reason = "a server issues certificates only if it has cert_file and key_file"
-        warnings.append(Finding(Verdict.NO_EFFECT, "auto_encrypt.allow_tls", reason))
+        warnings.append(KeyReport(KeyStatus.NO_EFFECT, "auto_encrypt.allow_tls", reason))
         config = replace(config, auto_encrypt=replace(config.auto_encrypt, allow_tls=False))
     return config
 

@@ -5,13 +5,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig
 from registry.values.kv_versions import KvVersions
 
 
 def without_disabled_features(
-    config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
+    config: AgentConfig, given: Mapping[str, Any], warnings: list[str | KeyReport]
 ) -> AgentConfig:
     """Turn off the settings of disabled features, and warn about those that the user has set.
 
@@ -36,7 +36,7 @@ def without_disabled_features(
     for feature, keys in asking.items():
         if feature in config.plugins.disable:
             reason = f'plugins.disable has "{feature}"'
-            warnings += [Finding(Verdict.NO_EFFECT, key, reason) for key in keys if keys[key]]
+            warnings += [KeyReport(KeyStatus.NO_EFFECT, key, reason) for key in keys if keys[key]]
     return with_features_off(config, config.plugins.disable)
 
 

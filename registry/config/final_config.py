@@ -22,7 +22,7 @@ from registry.config.kv_versions import validate_written
 from registry.config.merge import merged, overlaid, with_field_of
 from registry.config.paths import with_absolute_paths
 from registry.config.rules import config_warnings, validate_config
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import DEV_TIMING, Addresses, AgentConfig
 from registry.errors import ConfigError
 from registry.values.sizes.value_room import LARGEST, USUAL
@@ -58,13 +58,13 @@ class HostFacts(msgspec.Struct, frozen=True):
 
 def finalize(
     values: Mapping[str, Any], *, host: HostFacts, dev: bool = False
-) -> tuple[AgentConfig, list[str | Finding]]:
+) -> tuple[AgentConfig, list[str | KeyReport]]:
     """Return the final configuration of merged `values`, and warnings.
 
     Raises `InvalidKey`, or `ConfigErrors` if several rules are broken.
     """
     values = with_absolute_paths(with_tls_defaults(values))
-    warnings = list[str | Finding]()
+    warnings = list[str | KeyReport]()
     base = AgentConfig(dev_mode=True, consul=DEV_TIMING) if dev else AgentConfig()
     config = _with_derived_defaults(overlaid(base, values), values, host.name)
     for path in _ZERO_IS_DEFAULT:
@@ -75,7 +75,7 @@ def finalize(
         if attrgetter(path)(config) <= 0:
             config = with_field_of(config, base, path)
             reason = "this time limit cannot be turned off, so its default applies"
-            warnings.append(Finding(Verdict.NO_EFFECT, path.removesuffix("_ns"), reason))
+            warnings.append(KeyReport(KeyStatus.NO_EFFECT, path.removesuffix("_ns"), reason))
     if config.bootstrap_expect == 1:
         config = replace(config, bootstrap=True, bootstrap_expect=0)
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
@@ -91,7 +91,7 @@ def finalize(
 
 
 def _with_room_for_values(
-    config: AgentConfig, given: Mapping[str, Any], warnings: list[str | Finding]
+    config: AgentConfig, given: Mapping[str, Any], warnings: list[str | KeyReport]
 ) -> AgentConfig:
     """Cap the KV size limits at what the log supports, and raise Raft's timeouts to match."""
     room = LARGEST if config.log_engine == "raft" else USUAL
@@ -171,7 +171,7 @@ def _with_addresses(
     config: AgentConfig,
     given: Mapping[str, Any],
     interfaces: Iterable[Interface],
-    warnings: list[str | Finding],
+    warnings: list[str | KeyReport],
 ) -> AgentConfig:
     """Expand templates, and fill in the addresses that default to other addresses.
 

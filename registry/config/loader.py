@@ -60,7 +60,7 @@ from registry.config.skipped_files import files_without_plugin, unread_definitio
 from registry.config.tls import certificate_paths
 from registry.config.unloaded_plugins import has_missing_handler, missing_check_types
 from registry.config.unsupported import no_effect_reason, refused_keys
-from registry.config.validation_report import Finding, Verdict, of_warning, warning_lines
+from registry.config.validation_report import KeyReport, KeyStatus, of_warning, warning_lines
 from registry.config.values import DEV, AgentConfig
 from registry.config.watched_paths import FileVersion, file_versions
 from registry.errors import ConfigError
@@ -94,8 +94,8 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     untransformed: dict[str, ServiceDefinition] = msgspec.field(default_factory=dict)
     checks: tuple[CheckDefinition, ...] = ()
     watches: tuple[WatchDefinition, ...] = ()
-    key_findings: tuple[Finding, ...] = ()  # only for keys that need a remark
-    definition_findings: tuple[Finding, ...] = ()
+    key_findings: tuple[KeyReport, ...] = ()  # only for keys that need a remark
+    definition_findings: tuple[KeyReport, ...] = ()
     sources: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
     ignored: dict[str, Any] = msgspec.field(default_factory=dict)
@@ -114,7 +114,7 @@ class LoadedConfig(msgspec.Struct, frozen=True, kw_only=True):
     protections: Protections = msgspec.field(default_factory=Protections)
 
     @property
-    def findings(self) -> tuple[Finding, ...]:
+    def findings(self) -> tuple[KeyReport, ...]:
         return self.key_findings + self.definition_findings
 
     @property
@@ -178,7 +178,7 @@ def examine_sources(
     sources = [each for each in sources if each.content not in (Content.EMPTY, Content.UNREADABLE)]
     values = _merged_values(sources)
     config = overlaid(AgentConfig(), values)
-    warnings = list[str | Finding]()
+    warnings = list[str | KeyReport]()
     is_finalized = False
     if any(isinstance(error, Unreadable) for error in errors.found):
         # The unreadable file might set required keys or allow scripts. To avoid misleading errors,
@@ -206,7 +206,9 @@ def examine_sources(
     if plugins:
         warnings += plugins.selection_warnings(config.plugins.disable)
         warnings += (f"{each}: install the same version" for each in plugins.version_warnings())
-        warnings += (Finding(Verdict.FAILS, PACKAGES, it) for it in plugins.unmet_requirements())
+        warnings += (
+            KeyReport(KeyStatus.FAILS, PACKAGES, it) for it in plugins.unmet_requirements()
+        )
         warnings += discovery_warnings(
             config, plugins, lambda error: errors.add(located(sources, error))
         )
@@ -397,12 +399,12 @@ def _add_new(
 
 
 def _key_findings(
-    sources: Sequence[ConfigSource], config: AgentConfig, warnings: Sequence[str | Finding]
-) -> Iterator[Finding]:
+    sources: Sequence[ConfigSource], config: AgentConfig, warnings: Sequence[str | KeyReport]
+) -> Iterator[KeyReport]:
     for source in sources:
         for path, value in source.written().items():
             if reason := no_effect_reason(path, value, config):
-                yield Finding(Verdict.NO_EFFECT, path, reason, source.locate(path))
+                yield KeyReport(KeyStatus.NO_EFFECT, path, reason, source.locate(path))
             if warning := override_warning(path, value, config):
                 yield of_warning(warning, path, source.locate(path))
     for finding in map(of_warning, warnings):
@@ -478,7 +480,7 @@ class _Definitions:
         self._untransformed: dict[str, ServiceDefinition] = {}
         self._checks: dict[tuple[str, str], CheckDefinition] = {}  # by id and service id
         self._watches: list[WatchDefinition] = []
-        self._findings: list[Finding] = []
+        self._findings: list[KeyReport] = []
 
     def read(self, sources: Sequence[ConfigSource], errors: ErrorCollector) -> LoadedConfig:
         """Return the configuration with the valid definitions. The others go to `errors`."""
@@ -533,7 +535,7 @@ class _Definitions:
 
     def _finalize_service(
         self, source: ConfigSource, service: ServiceDefinition, place: str
-    ) -> tuple[ServiceDefinition, tuple[Finding, ...]]:
+    ) -> tuple[ServiceDefinition, tuple[KeyReport, ...]]:
         name = f"check of service {service.name!r}"
         finalized = [self._finalize_check(source, check, name, place) for check in service.checks]
         warnings = [each for _, of_check in finalized for each in of_check]
@@ -560,11 +562,11 @@ class _Definitions:
         watch = source.result("read", where, self._handlers, read)
         place = self._places["watch", str(len(self._watches))] = source.locate(where)
         self._watches.append(watch)
-        self._findings.append(Finding(Verdict.WORKS, f"watch {watch.type}", "", place))
+        self._findings.append(KeyReport(KeyStatus.WORKS, f"watch {watch.type}", "", place))
 
     def _finalize_check(
         self, source: ConfigSource, check: CheckDefinition, name: str, place: str
-    ) -> tuple[CheckDefinition, list[Finding]]:
+    ) -> tuple[CheckDefinition, list[KeyReport]]:
         if not source.is_last_good:  # there, `DefinitionValidator` replaces a forbidden check
             validate_script_permission(check, "file", self._loaded.config)
         check, warnings = with_minimums(check, self._loaded.config, name)
@@ -580,7 +582,7 @@ class _Definitions:
             text = f"{kind} {name!r} replaces the one from {earlier}; {remedy}"
             self._warn([text], subject, place)
         self._places[kind, name, *owner] = place
-        self._findings.append(Finding(Verdict.WORKS, subject, "", place))
+        self._findings.append(KeyReport(KeyStatus.WORKS, subject, "", place))
 
-    def _warn(self, warnings: Sequence[str | Finding], subject: str, place: str) -> None:
+    def _warn(self, warnings: Sequence[str | KeyReport], subject: str, place: str) -> None:
         self._findings += [of_warning(each, subject, place) for each in warnings]

@@ -31,7 +31,7 @@ from registry.config.kv_versions import kv_versions_errors
 from registry.config.log_levels import level_of
 from registry.config.telemetry import telemetry_warnings
 from registry.config.tls import LISTENERS, tls_warnings, validate_files, version_errors
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig, SecretsConfig
 from registry.config.web_ui import ui_path
 from registry.errors import SecretUnavailable
@@ -398,13 +398,13 @@ _RULES: tuple[_Rule, ...] = (
 )
 
 
-def config_warnings(config: AgentConfig) -> Iterator[str | Finding]:
+def config_warnings(config: AgentConfig) -> Iterator[str | KeyReport]:
     """Yield the warnings about a valid configuration."""
     expect = config.bootstrap_expect
     is_primary = config.server and config.primary_datacenter == config.datacenter
     if config.acl.enabled and config.acl.tokens.initial_management and not is_primary:
         key = "acl.tokens.initial_management"
-        yield Finding(Verdict.NO_EFFECT, key, "only servers of the primary datacenter use it")
+        yield KeyReport(KeyStatus.NO_EFFECT, key, "only servers of the primary datacenter use it")
     for key, time_ns in _values(config, "reconnect_timeout", "reconnect_timeout_wan"):
         if time_ns < RECONNECT_TIMEOUT_NS_MIN:
             yield f"{key} is below 8h: a server that is down for longer is removed from the cluster"

@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 
 from registry.config.key_table import ROOT
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.errors import escape_bytes
 from registry.runtime.start_state import absolute
 from registry.values.text.file_text import file_text
@@ -34,7 +34,7 @@ _HEAD_BYTES = 4096
 
 def files_without_plugin(
     paths: Sequence[str], suffixes: Collection[str], read: Collection[str]
-) -> Iterator[Finding]:
+) -> Iterator[KeyReport]:
     """Warn of each YAML or TOML file that is not among `read` because its suffix has no reader."""
     missing = set(PLUGIN_SUFFIXES).difference(suffixes)
     for directory in paths if missing else ():
@@ -45,7 +45,7 @@ def files_without_plugin(
 
 def unread_definitions(
     paths: Sequence[str], suffixes: Collection[str], read: Collection[str]
-) -> Iterator[Finding]:
+) -> Iterator[KeyReport]:
     """Warn of configuration with an unknown suffix, and of definitions in subdirectories."""
     # Resolving every path is slow, and an agent usually has no file to warn of.
     resolved = cache(lambda: {Path(absolute(name)).resolve() for name in (*read, *paths)})
@@ -93,6 +93,6 @@ def _head(path: Path) -> str:
         return ""
 
 
-def _warning(path: Path, remedy: str) -> Finding:
+def _warning(path: Path, remedy: str) -> KeyReport:
     reason = f"this file is not read; {remedy}"
-    return Finding(Verdict.WARNING, "file", reason, escape_bytes(str(path)))
+    return KeyReport(KeyStatus.WARNING, "file", reason, escape_bytes(str(path)))

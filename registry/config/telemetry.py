@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig
 from registry.values.catalog import PORT_MAX
 
@@ -22,7 +22,7 @@ def host_and_port(address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]") or "127.0.0.1", int(port)
 
 
-def telemetry_warnings(config: AgentConfig) -> Iterator[str | Finding]:
+def telemetry_warnings(config: AgentConfig) -> Iterator[str | KeyReport]:
     telemetry = config.telemetry
     for rule in telemetry.prefix_filter:
         if rule[:1] not in ("+", "-"):
@@ -32,4 +32,4 @@ def telemetry_warnings(config: AgentConfig) -> Iterator[str | Finding]:
             try:
                 host_and_port(address)
             except OSError as error:
-                yield Finding(Verdict.NO_EFFECT, f"telemetry.{key}", str(error))
+                yield KeyReport(KeyStatus.NO_EFFECT, f"telemetry.{key}", str(error))

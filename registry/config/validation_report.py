@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 
-class Verdict(enum.Enum):
+class KeyStatus(enum.Enum):
     WORKS = "works"
     NO_EFFECT = "no effect"
     WARNING = "warning"  # it works, but may be unwise
@@ -17,22 +17,22 @@ class Verdict(enum.Enum):
     FAILS = "fails"
 
 
-class Finding(NamedTuple):
+class KeyReport(NamedTuple):
     """The verdict on a key or definition."""
 
-    verdict: Verdict
+    verdict: KeyStatus
     subject: str
     reason: str = ""
     place: str = ""  # "FILE:LINE", a file or a flag; "" if no source sets the subject
 
 
-def of_warning(warning: str | Finding, subject: str = "", place: str = "") -> Finding:
+def of_warning(warning: str | KeyReport, subject: str = "", place: str = "") -> KeyReport:
     """Turn a rule's warning into a finding. The subject defaults to the warning's first word."""
-    if isinstance(warning, Finding):
+    if isinstance(warning, KeyReport):
         return warning._replace(place=place)
     # Take the warning's first word as the key, turning "BootstrapExpect" into "bootstrap_expect".
     key = re.sub(r"\B(?=[A-Z])", "_", re.split("[ :]", warning)[0]).lower()
-    return Finding(Verdict.WARNING, subject or key, warning, place)
+    return KeyReport(KeyStatus.WARNING, subject or key, warning, place)
 
 
 def file_and_line(place: str) -> tuple[str, int]:
@@ -42,18 +42,18 @@ def file_and_line(place: str) -> tuple[str, int]:
     return parts[1], int(parts[2] or 0)
 
 
-def warning_lines(findings: Iterable[Finding]) -> list[str]:
+def warning_lines(findings: Iterable[KeyReport]) -> list[str]:
     """Return the lines for the log. Ignored keys with the same file and reason share a line."""
-    groups: dict[object, list[Finding]] = {}
-    for each in (each for each in findings if each.verdict is not Verdict.WORKS):
-        is_shared = each.verdict is Verdict.NO_EFFECT
+    groups: dict[object, list[KeyReport]] = {}
+    for each in (each for each in findings if each.verdict is not KeyStatus.WORKS):
+        is_shared = each.verdict is KeyStatus.NO_EFFECT
         shared = (file_and_line(each.place)[0], each.reason)
         groups.setdefault(shared if is_shared else each, []).append(each)
     return list(dict.fromkeys(map(_line, groups.values())))
 
 
-def _line(group: list[Finding]) -> str:
+def _line(group: list[KeyReport]) -> str:
     verdict, _, text, place = group[0]
-    if verdict is Verdict.NO_EFFECT:
+    if verdict is KeyStatus.NO_EFFECT:
         text = f"without effect: {', '.join(each.subject for each in group)}: {text}"
     return f"{place}: {text}" if place else text

@@ -10,7 +10,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from registry.http.connections.exchange import SHORT_URL_BYTES, exchange_of
 from registry.http.dispatch.asgi import ON_LOOPBACK, headers_of, send_whole
 from registry.http.dispatch.pipeline import RequestPipeline
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 
 #: The scope's key for the core endpoint of a request, or None. `AdmissionMiddleware` sets it.
 MATCH: Final = "registry.match"
@@ -36,7 +36,7 @@ class CacheMiddleware:
 
 @dataclass(slots=True)
 class AdmissionMiddleware:
-    """Lets a request wait for its turn, or refuses it with 429 if the agent is overloaded."""
+    """Lets a request wait for a time slice, or refuses it with 429 if the agent is overloaded."""
 
     app: ASGIApp
     pipeline: RequestPipeline
@@ -57,7 +57,7 @@ class AdmissionMiddleware:
                 await send_whole(self.pipeline.waited_too_long, scope, send)
             elif not cycle.disconnected:
                 if is_long:
-                    await take_turn(exchange.url_bytes)
+                    await wait_for_slice(exchange.url_bytes)
                 await self.app(scope, receive, send)
         finally:
             exchange.admission.leave()

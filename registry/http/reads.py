@@ -30,7 +30,7 @@ from registry.http.api import (
 from registry.http.requests.filter import filter_errors
 from registry.http.requests.params import FILTER, NEAR, NO_PATH, NODE_META
 from registry.http.responses.errors import to_error
-from registry.http.responses.long_responses import in_slices, in_turn, set_list
+from registry.http.responses.long_responses import in_slices, scheduled, set_list
 from registry.runtime.background import Throttle, in_background
 from registry.server.reads.filters import CompiledFilter, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
@@ -251,7 +251,7 @@ async def matching[T](
             if matches(row_filter, show(row))
         ]
 
-    return await (in_background(in_thread) if row_filter.is_costly else in_turn(on_loop, listed))
+    return await (in_background(in_thread) if row_filter.is_costly else scheduled(on_loop, listed))
 
 
 def node_meta(request: ApiRequest) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from registry.raft.messages import Era
+from registry.raft.messages import LogGeneration
 from registry.values.sizes.value_room import USUAL
 
 
@@ -13,8 +13,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     cluster_id: str = ""
     #: The part of the log that this core works on. Migrating the log to or from a log engine starts
-    #: a new era, which needs a new core.
-    era: Era = Era()
+    #: a new log generation, which needs a new core.
+    log_generation: LogGeneration = LogGeneration()
     election_ticks: int = 20
     #: Leader stickiness: for this long after hearing from the leader, a server refuses to help
     #: replace it (R-15, R-16). Read leases rely on that. 0 means the election timeout.

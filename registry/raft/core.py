@@ -347,13 +347,16 @@ class RaftCore:
         # Carry over the time of the last leader contact, which tells how stale reads are. Skip this
         # if a new cluster takes over an existing log in an engine: that contact says nothing about
         # the age of the data taken over.
-        was_blank = former.configuration.era.engine and not former.configuration.era.name
+        was_blank = (
+            former.configuration.log_generation.engine
+            and not former.configuration.log_generation.name
+        )
         if (ticks := former.last_contact_ticks) is not None and not was_blank:
             self._led_at = -ticks
         has_led = former.role is RaftRole.LEADER or self._replica.voters == (self.id,)
         # The former leader campaigns at once. It may ignore stickiness, because no leader of the
-        # new era can hold a lease yet.
-        if has_led and self.term == self.config.era.first_term and self._may_campaign():
+        # new log generation can hold a lease yet.
+        if has_led and self.term == self.config.log_generation.first_term and self._may_campaign():
             self._campaign("migration", transfer=True)
 
     def persisted(self, token: int) -> None:
@@ -579,7 +582,7 @@ class RaftCore:
         """
         if self._is_quarantined or self._may_have_forgotten(self._log.position):
             return False
-        if not self.config.era.has_term(self.term):
+        if not self.config.log_generation.has_term(self.term):
             return False  # the cluster has migrated its log, and this server has not yet
         return self._is_eligible() and not self._replica.disk_is_stuck
 
@@ -784,7 +787,7 @@ class RaftCore:
     def _on_snapshot_chunk(self, chunk: SnapshotChunk) -> None:
         # The driver stores the data. To the core, a chunk only shows that the leader is alive. But
         # the first term after a migration has no leader: a chunk in that term is from a candidate.
-        if chunk.term != self.config.era.first_term:
+        if chunk.term != self.config.log_generation.first_term:
             self._accept_leader(chunk)
 
     # -- answers to a leader -----------------------------------------------------------------

@@ -13,7 +13,14 @@ import msgspec
 
 from registry.errors import Rejected, Unavailable
 from registry.raft.invariants import InvariantViolated
-from registry.raft.messages import Configuration, Entry, Era, LogPosition, Peer, VotingRole
+from registry.raft.messages import (
+    Configuration,
+    Entry,
+    LogGeneration,
+    LogPosition,
+    Peer,
+    VotingRole,
+)
 
 
 class ChangeRejected(Rejected):
@@ -114,15 +121,17 @@ def next_configuration(current: Configuration, change: ConfigChange) -> Configur
     following = _sorted(others if changed is None else [*others, changed])
     if not voter_ids(following):
         raise ChangeRejected("is the last voter; promote another server first", server=change.id)
-    return msgspec.structs.replace(following, era=current.era)
+    return msgspec.structs.replace(following, log_generation=current.log_generation)
 
 
 def sealed_configuration(current: Configuration, seal: Seal, at: LogPosition) -> Configuration:
     """Return the configuration to store in the migration entry at position `at`: the same servers,
-    with the next era. Raises `ChangeRejected`."""
+    with the next log generation. Raises `ChangeRejected`."""
     _validate_basis(current, seal)
-    era = Era(current.era.number + 1, seal.engine, seal.name, at, current.servers_index)
-    return Configuration(current.servers, era=era)
+    log_generation = LogGeneration(
+        current.log_generation.number + 1, seal.engine, seal.name, at, current.servers_index
+    )
+    return Configuration(current.servers, log_generation=log_generation)
 
 
 def _validate_basis(current: Configuration, change: ConfigChange | Seal) -> None:

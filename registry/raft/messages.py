@@ -48,30 +48,30 @@ class LogPosition(msgspec.Struct, frozen=True, array_like=True, order=True):
     index: int = 0
 
 
-#: Each `Era` of the log has its own range of terms, so that leaders before and after a
+#: Each `LogGeneration` of the log has its own range of terms, so that leaders before and after a
 #: migration never share a term.
-TERMS_PER_ERA = 1_000_000_000
+TERMS_PER_GENERATION = 1_000_000_000
 
 
-class Era(msgspec.Struct, frozen=True, array_like=True):
+class LogGeneration(msgspec.Struct, frozen=True, array_like=True):
     """The part of the log between two migrations, and whether Raft or a log engine stores it.
 
     If `engine` is set but `name` is empty, the cluster is new and its first leader has yet to
     create the log.
     """
 
-    number: int = 0  # how many migrations came before this era
+    number: int = 0  # how many migrations came before this log generation
     engine: str = ""  # the log engine's name; "" means Raft
     name: str = ""  # the log's name in that engine
-    seal: LogPosition = LogPosition()  # the last entry of the previous era
-    servers_index: int = 0  # index of the last change of the servers before this era
+    seal: LogPosition = LogPosition()  # the last entry of the previous log generation
+    servers_index: int = 0  # index of the last change of the servers before this log generation
 
     @property
     def first_term(self) -> int:
-        return self.number * TERMS_PER_ERA
+        return self.number * TERMS_PER_GENERATION
 
     def has_term(self, term: int) -> bool:
-        return term // TERMS_PER_ERA == self.number
+        return term // TERMS_PER_GENERATION == self.number
 
     def position_of(self, index: int) -> int:
         """Convert a Raft index to a position in the engine's log. Position 1 is the entry that
@@ -82,19 +82,24 @@ class Era(msgspec.Struct, frozen=True, array_like=True):
 class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The cluster's servers, sorted by id.
 
-    `index` is the index of the log entry with this configuration (0: not in the log). `era`
-    says where later log entries are stored. An entry that changes the era is a *seal*.
+    `index` is the index of the log entry with this configuration (0: not in the log).
+    `log_generation` says where later log entries are stored. An entry that changes the log
+    generation is a *seal*.
     """
 
     servers: tuple[Peer, ...] = ()
     index: int = 0
-    era: Era = msgspec.field(default=Era(), name="segment")
+    log_generation: LogGeneration = msgspec.field(default=LogGeneration(), name="segment")
 
     @property
     def servers_index(self) -> int:
         """The index of the entry that last changed the list of servers. A migration also writes a
         configuration entry, but does not count as a change."""
-        return self.era.servers_index if self.index == self.era.seal.index else self.index
+        return (
+            self.log_generation.servers_index
+            if self.index == self.log_generation.seal.index
+            else self.index
+        )
 
 
 #: Value of `HardState.voted_for` for a server that gives no vote in that term.

@@ -194,7 +194,7 @@ class Replica:
     def set_configuration(self, configuration: Configuration) -> None:
         self.configuration = configuration
         self.voters = voter_ids(configuration)
-        self.is_sealed = configuration.era.number > self.config.era.number
+        self.is_sealed = configuration.log_generation.number > self.config.log_generation.number
 
     def configuration_before(self, index: int) -> Configuration:
         """The configuration that was in effect just before the entry at `index`.

@@ -18,12 +18,12 @@ from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
 from registry.rpc.stream import Hello
 from registry.runtime.listener import Accepted
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.pacing.input_slices import InputTurns
+from registry.runtime.pacing.input_slices import InputSlices
 from registry.runtime.shares import (
     QUEUED_BYTES_MAX,
     Budget,
     CallBudget,
-    Urgency,
+    Priority,
 )
 from registry.values.telemetry.publisher import Publisher
 from registry.values.telemetry.recorder import Recorder
@@ -49,7 +49,7 @@ HelloCheck = Callable[[Hello], str]
 #: caller is refused, or "". It runs only for callers that sent a nonce, before we send our Hello.
 Identify = Callable[[Hello, str], Awaitable[str]]
 #: Returns the urgency and the kind of a request, given by method and body.
-Classify = Callable[[str, bytes], tuple[Urgency, str]]
+Classify = Callable[[str, bytes], tuple[Priority, str]]
 
 
 class AcceptedSession(Protocol):
@@ -71,7 +71,7 @@ class Acceptor[Session: AcceptedSession]:
         *,
         hello_error: HelloCheck,
         identify: Identify | None = None,
-        classify: Classify = lambda method, body: (Urgency.USUAL, method),
+        classify: Classify = lambda method, body: (Priority.NORMAL, method),
         find_protocol: FindProtocol = lambda first_byte: None,
         settings: RpcServerSettings | None = None,
     ) -> None:
@@ -92,7 +92,7 @@ class Acceptor[Session: AcceptedSession]:
             QUEUED_BYTES_MAX + self.settings.unfinished_bytes_max, "waiting requests"
         )
         self.unsent = Budget(self.settings.unsent_bytes_max, "unread answers")
-        self.turns = InputTurns()
+        self.input_slices = InputSlices()
         self.log_limiter = LogLimiter()
         self.hello_error = hello_error
         #: Publishes the node name and the IP address of each caller that is accepted.

@@ -25,9 +25,9 @@ from registry.runtime.listener import Accepted
 from registry.runtime.shares import (
     Budget,
     CallBudget,
-    CallerPath,
     Claim,
-    Urgency,
+    FlowKey,
+    Priority,
     current_caller,
     expire,
 )
@@ -115,7 +115,7 @@ class ForeignSession:
         self.host, port = accepted.peer
         #: Identifies this caller when resources are shared fairly. It includes the port, because
         #: several agents may have one IP address.
-        self.path: CallerPath = (*accepted.caller, f"{self.host}:{port}")
+        self.path: FlowKey = (*accepted.caller, f"{self.host}:{port}")
         self.budgets = callers.budgets_of(protocol.owner)
         self._connection = ForeignConnection(self, sock, received)
         self._is_established = self._is_outdated = False
@@ -337,10 +337,10 @@ class ForeignConnection:
     ) -> T:
         self._validate_established()
         before = current_caller.set(self._session.path)
-        urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
+        priority = Priority.BLOCKING if blocks else Priority.NORMAL
         self._calls_open += 1
         try:
-            return await self._session.budgets.calls.run(size, work, urgency)
+            return await self._session.budgets.calls.run(size, work, priority)
         finally:
             self._active_at = time.monotonic()
             self._calls_open -= 1

@@ -1,4 +1,4 @@
-"""One accepted connection: its handshake, its turns at being parsed, and its requests."""
+"""One accepted connection: its handshake, its time slices for parsing, and its requests."""
 
 import asyncio
 import logging
@@ -25,7 +25,7 @@ from registry.runtime.pacing.admission import Lane, running_lanes
 from registry.runtime.shares import (
     CallBudget,
     Claim,
-    Urgency,
+    Priority,
     current_caller,
     error_for_caller,
 )
@@ -50,9 +50,9 @@ _SERVERS = "servers"
 _TICKET_BYTES = 1024
 
 #: An unverified caller's input is parsed in pieces of this size, each with at most 600 frames. Its
-#: turn ends with the first piece after `_TURN_S`.
+#: time slice ends with the first piece after `_SLICE_S`.
 _PIECE_BYTES = 4096
-_TURN_S = 0.0005
+_SLICE_S = 0.0005
 
 _WAITED_TOO_LONG = fault_of(WaitedTooLong())
 
@@ -81,9 +81,9 @@ class Session(asyncio.Protocol):
         self._unfinished = Claim(server.unfinished, self._path, self.end)
         self._unsent = Claim(server.unsent, self._path, self.end)
         self._is_writing_paused = False
-        #: Received bytes that wait for this connection's turn, and its place in the queue.
+        #: Received bytes that wait for this connection's time slice, and its place in the queue.
         self._unparsed = b""
-        self._turn: Ticket | None = None
+        self._ticket: Ticket | None = None
         #: The tasks of the requests that are not answered yet.
         self.answering: dict[int, asyncio.Task[None]] = {}
         self._lanes = running_lanes()
@@ -134,14 +134,16 @@ class Session(asyncio.Protocol):
             self._parse(data)
             return
         self._unparsed += data
-        if not self._turn and (turn := self._server.turns.call(self._accepted.caller, self._step)):
-            self._wait_for(turn)
+        if not self._ticket and (
+            ticket := self._server.input_slices.call(self._accepted.caller, self._step)
+        ):
+            self._wait_for(ticket)
 
     def _step(self) -> None:
-        """Parse input for one turn, and queue again if some is left."""
+        """Parse input for one time slice, and queue again if some is left."""
         data, self._unparsed = self._unparsed, b""
-        if self._turn:
-            self._turn = None
+        if self._ticket:
+            self._ticket = None
             self._heard_at = self._loop.time()  # the wait was not the caller's silence
             self._hold(self._unfinished, self._stream.unfinished_bytes)
             if not self._is_writing_paused and not self._transport.is_closing():
@@ -149,18 +151,18 @@ class Session(asyncio.Protocol):
         elif len(data) <= _PIECE_BYTES:
             self._parse(data)
             return
-        ends_s = time.perf_counter() + _TURN_S
+        ends_s = time.perf_counter() + _SLICE_S
         for start in range(0, len(data), _PIECE_BYTES):
             if self._transport.is_closing():
                 return
             if start and time.perf_counter() > ends_s:
                 self._unparsed = data[start:]
-                self._wait_for(self._server.turns.defer(self._accepted.caller, self._step))
+                self._wait_for(self._server.input_slices.defer(self._accepted.caller, self._step))
                 return
             self._parse(data[start : start + _PIECE_BYTES])
 
-    def _wait_for(self, turn: Ticket) -> None:
-        self._turn = turn
+    def _wait_for(self, ticket: Ticket) -> None:
+        self._ticket = ticket
         self._transport.pause_reading()
         self._hold(self._unfinished, self._stream.unfinished_bytes + len(self._unparsed))
 
@@ -220,7 +222,7 @@ class Session(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._is_writing_paused = False
         self._unsent.release()
-        if not self._turn:
+        if not self._ticket:
             self._transport.resume_reading()
 
     def use_reserve(self, calls: CallBudget) -> None:
@@ -231,7 +233,7 @@ class Session(asyncio.Protocol):
         """End the connection if the peer is silent, or takes too long to send one request."""
         settings = self._server.settings
         now = self._loop.time()
-        if now - self._heard_at > settings.silence_max_s and not self._turn:
+        if now - self._heard_at > settings.silence_max_s and not self._ticket:
             logger.info("peer stopped responding: peer=%s", self.host)
             self.end()
         elif now > self._frame_deadline:
@@ -272,9 +274,9 @@ class Session(asyncio.Protocol):
         self._unfinished.release()
         self._unsent.release()
         self._unparsed = b""
-        if self._turn:
-            self._turn.withdraw()
-            self._turn = None
+        if self._ticket:
+            self._ticket.withdraw()
+            self._ticket = None
         if self._identifying is not None:
             self._identifying.cancel()
         for number in list(self._admitted):
@@ -370,25 +372,25 @@ class Session(asyncio.Protocol):
         assert self._caller is not None, "requests come after Hello"
         self._server.count_request(1)
         if self._caller.is_identified:
-            self._start(request, Urgency.VITAL, "")
+            self._start(request, Priority.HIGH, "")
             return
-        urgency, kind = self._server.classify(request.method, request.body)
-        lane = self._lanes[urgency]
+        priority, kind = self._server.classify(request.method, request.body)
+        lane = self._lanes[priority]
         flow = (self._path, kind)
         if lane.refuses(flow):
             self._shed(request.id)
             return
         self._admitted[request.id] = lane, flow
-        start = partial(self._start, request, urgency, kind)
+        start = partial(self._start, request, priority, kind)
         shed = partial(self._shed, request.id)
         if ticket := lane.enter(flow, start, shed):
             memory = Claim(self._server.waiting, self._path, shed)
             self._waiting[request.id] = ticket, memory
             memory.resize(len(request.body) + _TICKET_BYTES)
 
-    def _start(self, request: stream.RpcRequest, urgency: Urgency, kind: str) -> None:
+    def _start(self, request: stream.RpcRequest, priority: Priority, kind: str) -> None:
         self._end_wait(request.id)
-        self.answering[request.id] = self._server.spawn(self._answer(request, urgency, kind))
+        self.answering[request.id] = self._server.spawn(self._answer(request, priority, kind))
 
     def start_waiting(self) -> None:
         """Start all queued requests now, because a stopping server waits only for running tasks."""
@@ -425,7 +427,7 @@ class Session(asyncio.Protocol):
             # Catch everything: one bad notice must not take down the listener.
             logger.exception("notice failed: peer=%s method=%s", self.host, notice.method)
 
-    async def _answer(self, request: stream.RpcRequest, urgency: Urgency, kind: str) -> None:
+    async def _answer(self, request: stream.RpcRequest, priority: Priority, kind: str) -> None:
         assert self._caller is not None, "requests come after Hello"
         current_caller.set(() if self._caller.is_identified else self._path)
         body = b""
@@ -435,7 +437,7 @@ class Session(asyncio.Protocol):
             if handler is None:
                 raise self._server.unknown_method(request.method)
             work = partial(handler, self._caller, request.body)
-            body = await self.calls.run(len(request.body), work, urgency, kind)
+            body = await self.calls.run(len(request.body), work, priority, kind)
         except RegistryError as error:
             self._leave_lane(request.id, was_refused=isinstance(error, WaitedTooLong))
             self._server.count("rpc.request_error")

@@ -221,7 +221,7 @@ class FairQueue:
         del fork[cut]
 
 
-class Turn:
+class Waiter:
     """The place of a task in a queue. `on_start` is called before the task wakes."""
 
     def __init__(

@@ -32,7 +32,7 @@ from registry.runtime import open_files
 from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import Lane, running_lanes
-from registry.runtime.shares import Budget, CallerPath, Claim, Urgency, caller_at
+from registry.runtime.shares import Budget, Claim, FlowKey, Priority, caller_at
 
 logger = logging.getLogger("registry.runtime.listener")
 
@@ -57,7 +57,7 @@ _INPUT_ENDED: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 #: What to do with a new connection: (flow, bytes to send if it is refused). The flow is the client
 #: and kind of request under which the connection is queued. A flow of None refuses it at once.
-Verdict = tuple[Flow | None, bytes]
+AcceptDecision = tuple[Flow | None, bytes]
 
 #: Pause after `accept` has failed, as it does when the process is out of file descriptors.
 RETRY_S: Final = 0.1
@@ -67,7 +67,7 @@ class Screen(NamedTuple):
     """Lets a busy port classify a new connection by peeking at its first bytes."""
 
     #: Says whether to queue or refuse the connection. None means to serve it at once.
-    verdict: Callable[[CallerPath, bytes], Verdict | None]
+    verdict: Callable[[FlowKey, bytes], AcceptDecision | None]
     #: Returns a rough category for a request's first bytes, more cheaply than `verdict`. During a
     #: flood, one verdict is reused for the same address and category within a loop iteration.
     area: Callable[[bytes], bytes | None]
@@ -273,7 +273,7 @@ class Listener(Port):
         self._screen = screen
         self._may_start_tls = may_start_tls
         self._lanes = running_lanes()
-        self._lane = self._lanes[Urgency.USUAL]
+        self._lane = self._lanes[Priority.NORMAL]
         self._waiting: dict[Accepted, Ticket] = {}
         self._tls = {"ssl": tls, "ssl_handshake_timeout": handshake_s} if tls else {}
         self._closing_max = min(max(2, self.shared.total // 32), ACCEPTED_AT_ONCE)
@@ -303,7 +303,7 @@ class Listener(Port):
 
     def _accept(self) -> None:
         is_busy = self._full_iterations or self._lane.is_crowded
-        verdicts: dict[object, Verdict | None] = {}
+        verdicts: dict[object, AcceptDecision | None] = {}
         attaching_max = len(self._attaching) + ACCEPTED_AT_ONCE
         for _ in range(_SCREENED_AT_ONCE):
             if len(self._attaching) >= attaching_max:
@@ -349,8 +349,8 @@ class Listener(Port):
             self._lane.yield_to_input()
 
     def _verdict(
-        self, sock: socket.socket, address: str, known: dict[object, Verdict | None]
-    ) -> Verdict | None:
+        self, sock: socket.socket, address: str, known: dict[object, AcceptDecision | None]
+    ) -> AcceptDecision | None:
         if self._screen is None or not (packet := _peek(sock)):
             return None
         area = self._full_iterations and self._screen.area(packet)

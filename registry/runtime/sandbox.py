@@ -104,25 +104,25 @@ class _Jobs:
         self._marked: dict[str, asyncio.TimerHandle] = {}
 
     async def run(self, tenant: str, job: bytes) -> Reply:
-        with ExitStack() as turn:
-            wait = partial(self._wait_for_turn, tenant, turn)
+        with ExitStack() as slot:
+            wait = partial(self._wait_for_slot, tenant, slot)
             await self._waiting.run((tenant,), len(job) + CALL_BYTES, wait)
             running = asyncio.wrap_future(_submit(job, tenant in self._marked))
-            running.add_done_callback(partial(self._end_turn, tenant, turn.pop_all()))
+            running.add_done_callback(partial(self._release_slot, tenant, slot.pop_all()))
         return await shielded(running)
 
-    async def _wait_for_turn(self, tenant: str, turn: ExitStack) -> None:
+    async def _wait_for_slot(self, tenant: str, slot: ExitStack) -> None:
         async def take(slots: asyncio.Semaphore) -> None:
             await slots.acquire()
-            turn.callback(slots.release)
+            slot.callback(slots.release)
 
         await take(self._tenant_slots.setdefault(tenant, asyncio.Semaphore()))
         if tenant in self._marked:
             await take(self._marked_slots)
         await take(self._slots)
 
-    def _end_turn(self, tenant: str, turn: ExitStack, ended: asyncio.Future[Reply]) -> None:
-        turn.close()
+    def _release_slot(self, tenant: str, slot: ExitStack, ended: asyncio.Future[Reply]) -> None:
+        slot.close()
         if not ended.exception() and _is_costly(ended.result()):
             if tenant in self._marked:
                 self._marked[tenant].cancel()

@@ -24,7 +24,7 @@ from weakref import WeakValueDictionary
 
 from registry.errors import NoLeader, OutcomeUnknown, Overloaded
 from registry.runtime import open_files
-from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn
+from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Waiter
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.tasks import shielded
 
@@ -33,10 +33,10 @@ logger = logging.getLogger("registry.runtime.shares")
 
 #: A caller and its groups, widest first: ("10.1", "10.1.2", "10.1.2.3"). Groups share fairly at
 #: each level, so a caller gains little from using many addresses.
-CallerPath = tuple[str, ...]
+FlowKey = tuple[str, ...]
 
 #: The caller for which the running task works. Empty for the agent's own work, which has no limit.
-current_caller: ContextVar[CallerPath] = ContextVar("current_caller", default=())
+current_caller: ContextVar[FlowKey] = ContextVar("current_caller", default=())
 
 #: Whether the current request has already executed a command, and so may have had an effect.
 has_written: ContextVar[bool] = ContextVar("has_written", default=False)
@@ -58,19 +58,19 @@ QUEUED_S_MAX: Final = 5.0
 #: each KiB.
 BLOCKING_MAX: Final = 16_384
 
-#: The largest request that can be `Urgency.VITAL`. It has room for the output of a check.
-VITAL_BYTES_MAX: Final = 8 << 10
+#: The largest request that can be `Priority.HIGH`. It has room for the output of a check.
+HIGH_PRIORITY_BYTES_MAX: Final = 8 << 10
 
-#: The longest wait of an `Urgency.VITAL` request when even its own queue is overloaded.
-VITAL_WAIT_S_MAX: Final = 2.0
+#: The longest wait of an `Priority.HIGH` request when even its own queue is overloaded.
+HIGH_PRIORITY_WAIT_S_MAX: Final = 2.0
 
 
-class Urgency(enum.IntEnum):
+class Priority(enum.IntEnum):
     """The class of a request. Each class has its own queue, so no class waits behind another."""
 
     #: Cheap requests that keep something alive: renewals, TTL check updates, status requests.
-    VITAL = enum.auto()
-    USUAL = enum.auto()
+    HIGH = enum.auto()
+    NORMAL = enum.auto()
     #: Blocking reads. Their clients expect to wait, so they are never refused for queueing long.
     BLOCKING = enum.auto()
 
@@ -86,7 +86,7 @@ def error_for_caller[E: Exception](error: E) -> E | OutcomeUnknown:
 
 
 @lru_cache(maxsize=1024)
-def caller_at(address: str) -> CallerPath:
+def caller_at(address: str) -> FlowKey:
     """Return (wide network, narrow network, address) for an IP address. "" is a unix socket."""
     if "." in address:
         address = address.removeprefix("::ffff:")
@@ -144,9 +144,7 @@ class Claim(_Holder):
 
     __slots__ = ("_budget", "caller", "is_displaced", "on_displaced")
 
-    def __init__(
-        self, budget: Budget, caller: CallerPath, on_displaced: Callable[[], object]
-    ) -> None:
+    def __init__(self, budget: Budget, caller: FlowKey, on_displaced: Callable[[], object]) -> None:
         """`on_displaced` is called if the claim is evicted, and must free the resource soon.
 
         From that call on, the claim holds nothing.
@@ -189,7 +187,7 @@ class Budget:
     def held(self) -> int:
         return self._all.held
 
-    def held_by(self, caller: CallerPath) -> int:
+    def held_by(self, caller: FlowKey) -> int:
         holder = self._all
         for name in caller:
             if name not in holder.members:
@@ -197,7 +195,7 @@ class Budget:
             holder = holder.members[name]
         return holder.held
 
-    def holder_of(self, caller: CallerPath) -> _Holder:
+    def holder_of(self, caller: FlowKey) -> _Holder:
         holder = self._all
         for name in caller:
             if name not in holder.members:
@@ -205,13 +203,13 @@ class Budget:
             holder = holder.members[name]
         return holder
 
-    def largest(self, within: CallerPath = ()) -> Claim:
+    def largest(self, within: FlowKey = ()) -> Claim:
         holder = self.holder_of(within)
         while not isinstance(holder, Claim):
             holder = next(iter(holder.by_size[max(holder.by_size)]))
         return holder
 
-    def displace(self, within: CallerPath = ()) -> None:
+    def displace(self, within: FlowKey = ()) -> None:
         """Evict the largest claim of the caller that holds the most; among equals, the oldest.
 
         `within` limits the choice to a group or a caller, which must hold something.
@@ -226,7 +224,7 @@ class Budget:
 
     @contextmanager
     def claim(
-        self, caller: CallerPath, amount: int, on_displaced: Callable[[], object]
+        self, caller: FlowKey, amount: int, on_displaced: Callable[[], object]
     ) -> Iterator[Claim]:
         """Hold `amount` during a block."""
         claim = Claim(self, caller, on_displaced)
@@ -238,7 +236,7 @@ class Budget:
 
     async def run[T](
         self,
-        caller: CallerPath,
+        caller: FlowKey,
         amount: int,
         work: Callable[[], Awaitable[T]],
         limit_s: float | None = None,
@@ -269,14 +267,14 @@ class FairOrder[K]:
     def __init__(self) -> None:
         # Only for counting: the store enforces the limit itself.
         self._budget = Budget(sys.maxsize, "entries")
-        self._entries: dict[K, tuple[CallerPath, int]] = {}
-        self._shares: dict[CallerPath, tuple[Claim, OrderedDict[K, None]]] = {}
+        self._entries: dict[K, tuple[FlowKey, int]] = {}
+        self._shares: dict[FlowKey, tuple[Claim, OrderedDict[K, None]]] = {}
 
     @property
     def size(self) -> int:
         return self._budget.held
 
-    def put(self, key: K, caller: CallerPath, size: int) -> None:
+    def put(self, key: K, caller: FlowKey, size: int) -> None:
         """Add a new key with a size above 0."""
         self._entries[key] = caller, size
         if caller not in self._shares:
@@ -315,31 +313,31 @@ class Slots:
         self._free = total
         self.share = total // 4
         self._small_size = small_size
-        self.working: dict[CallerPath, int] = {}
+        self.working: dict[FlowKey, int] = {}
         self.queue = FairQueue(wait_s_max)
 
     async def run[T](
         self,
-        caller: CallerPath,
+        caller: FlowKey,
         kind: Hashable,
         size: int,
         work: Callable[[], Awaitable[T]],
-        wait: Callable[[Turn], Awaitable[None]] = Turn.wait,
+        wait: Callable[[Waiter], Awaitable[None]] = Waiter.wait,
     ) -> T:
         """Wait for `size` free slots, and hold them while `work` runs. Raises `WaitedTooLong`."""
         fits = size <= self._free and self._is_within_share(caller, size)
         is_first = size <= self._small_size and caller not in self.working
-        turn = None
+        waiter = None
         if is_first or (fits and caller not in self.queue.callers):
             self._begin(caller, size)
         else:
-            turn = await self._wait_for_turn(caller, kind, size, wait)
+            waiter = await self._wait_for_slots(caller, kind, size, wait)
         pending = None
         try:
             result = await (pending := work())
         except asyncio.CancelledError:
-            if turn is not None:
-                self.queue.note_wasted(turn.waited_s)
+            if waiter is not None:
+                self.queue.note_wasted(waiter.waited_s)
             raise
         except NoLeader:
             # There is no leader, so refuse the calls that have been queued for long. Otherwise each
@@ -357,41 +355,41 @@ class Slots:
             else:
                 self._end(caller, size)
 
-    async def _wait_for_turn(
-        self, caller: CallerPath, kind: Hashable, size: int, wait: Callable[[Turn], Awaitable[None]]
-    ) -> Turn:
-        turn = Turn(self.queue, (caller, kind), partial(self._begin, caller, size))
+    async def _wait_for_slots(
+        self, caller: FlowKey, kind: Hashable, size: int, wait: Callable[[Waiter], Awaitable[None]]
+    ) -> Waiter:
+        waiter = Waiter(self.queue, (caller, kind), partial(self._begin, caller, size))
         try:
-            await wait(turn)
+            await wait(waiter)
         except BaseException:
-            if turn.has_started:
+            if waiter.has_started:
                 self._end(caller, size)
             else:
-                self._give_turns()  # a smaller call may have waited behind this one
+                self._start_waiters()  # a smaller call may have waited behind this one
             raise
-        return turn
+        return waiter
 
-    def _end_late(self, caller: CallerPath, size: int, result: asyncio.Future[Any]) -> None:
+    def _end_late(self, caller: FlowKey, size: int, result: asyncio.Future[Any]) -> None:
         if not (result.cancelled() or result.exception()):
             self.queue.shed()
         self._end(caller, size)
 
-    def _is_within_share(self, caller: CallerPath, size: int = 1) -> bool:
+    def _is_within_share(self, caller: FlowKey, size: int = 1) -> bool:
         working = self.working.get(caller)
         return working is None or working + size <= self.share
 
-    def _begin(self, caller: CallerPath, size: int) -> None:
+    def _begin(self, caller: FlowKey, size: int) -> None:
         self._free -= size
         self.working[caller] = self.working.get(caller, 0) + size
 
-    def _end(self, caller: CallerPath, size: int) -> None:
+    def _end(self, caller: FlowKey, size: int) -> None:
         self._free += size
         if left := self.working.pop(caller) - size:
             self.working[caller] = left
         if self.queue.tickets:
-            self._give_turns()
+            self._start_waiters()
 
-    def _give_turns(self) -> None:
+    def _start_waiters(self) -> None:
         """Start waiting calls round-robin while slots are free. The last may exceed the total."""
         # Skipping callers is cheap: only a few can be at their limit at the same time.
         callers = self.queue.callers
@@ -422,15 +420,17 @@ class CallBudget:
         self.blocking = Budget(BLOCKING_MAX * scale, "blocking reads")
         self.queued = Budget(QUEUED_BYTES_MAX, "waiting calls")
         self.slots = {
-            Urgency.USUAL: Slots(WORKING_BYTES * scale, WAIT_S_MAX, 2 * CALL_BYTES),
-            Urgency.VITAL: Slots(WORKING_BYTES * scale // 2, VITAL_WAIT_S_MAX, 2 * CALL_BYTES),
+            Priority.NORMAL: Slots(WORKING_BYTES * scale, WAIT_S_MAX, 2 * CALL_BYTES),
+            Priority.HIGH: Slots(
+                WORKING_BYTES * scale // 2, HIGH_PRIORITY_WAIT_S_MAX, 2 * CALL_BYTES
+            ),
         }
 
     def run[T](
         self,
         size: int,
         work: Callable[[], Awaitable[T]],
-        urgency: Urgency = Urgency.USUAL,
+        priority: Priority = Priority.NORMAL,
         kind: Hashable = "",
         weight: int = 1,
     ) -> Awaitable[T]:
@@ -441,13 +441,15 @@ class CallBudget:
         """
         if not (caller := current_caller.get()):
             return work()
-        if urgency is Urgency.BLOCKING:
+        if priority is Priority.BLOCKING:
             return self.blocking.run(caller, 1 + (size >> 10), work)
-        slots = self.slots[urgency]
+        slots = self.slots[priority]
         wait = partial(self._wait, caller, size + CALL_BYTES)
         size += weight * CALL_BYTES
         # A large KV value may exceed the whole budget. Cap it at half, so that two can run at once.
         return slots.run(caller, kind, min(size, 2 * slots.share), work, wait)
 
-    def _wait(self, caller: CallerPath, size: int, turn: Turn) -> Awaitable[None]:
-        return self.queued.run(caller, size, turn.wait, None if self._is_patient else QUEUED_S_MAX)
+    def _wait(self, caller: FlowKey, size: int, waiter: Waiter) -> Awaitable[None]:
+        return self.queued.run(
+            caller, size, waiter.wait, None if self._is_patient else QUEUED_S_MAX
+        )

@@ -58,7 +58,7 @@ from registry.server.cluster.readiness import ReadinessProbe
 from registry.server.cluster.reconcile import Reconciler
 from registry.server.cluster.rejoin import Rejoin
 from registry.server.cluster.resync import await_resync
-from registry.server.cluster.split_brain import Rivals
+from registry.server.cluster.split_brain import SplitBrainGuard
 from registry.server.cluster.split_brain_sides import is_of_other_side
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
@@ -70,7 +70,7 @@ from registry.server.host import CallTable, Host, ReplicatedState, ServerPlugins
 from registry.server.leader import Housekeeping, LeaderTasks, PluginLeaderTasks, Task
 from registry.server.lock_delays import LockDelays
 from registry.server.migration import Migrations
-from registry.server.peers.forwarder import Forwarding
+from registry.server.peers.forwarder import Forwarder
 from registry.server.peers.members import Members
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
@@ -93,7 +93,7 @@ from registry.server.rpc_handlers import (
     DatacenterHandlers,
 )
 from registry.server.secrets.census import StateCensus
-from registry.server.secrets.decryption_checks import KeyTrials
+from registry.server.secrets.decryption_checks import DecryptionChecks
 from registry.server.secrets.keeper import SecretKeeper
 from registry.server.server import Server
 from registry.server.settings import ServerSettings
@@ -136,7 +136,7 @@ def build_server(
     core = _Core(settings, store, machine, host, caches, rng)
     access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
     own_token = access.authorizer.server_tokens.own if access.authorizer else ""
-    keys = KeyTrials(
+    keys = DecryptionChecks(
         consensus=core.driver,
         state=access.state,
         peers=core.peers,
@@ -207,7 +207,7 @@ def build_server(
         core.driver,
         machine,
         host.recorder,
-        has_rival=lambda: bool(core.rivals.conflict),
+        has_split_brain=lambda: bool(core.split_brain.conflict),
         on_start=cluster.autopilot.begin,
         first=housekeeping.begin,
         essential=(
@@ -231,7 +231,7 @@ def build_server(
             *(task for each in extensions for task in each.leader_tasks),
             of_plugins.run,
         ),
-        despite_rival=partial(await_resync, state, host.gossip, cluster.syncs),
+        despite_split_brain=partial(await_resync, state, host.gossip, cluster.syncs),
     )
     # The order matters: the leader's tasks must end before other parts learn of a new role.
     core.driver.role_changes.subscribe(leader.role_changed)
@@ -239,7 +239,7 @@ def build_server(
     core.driver.role_changes.subscribe(core.role_changed)
     core.driver.role_changes.subscribe(core.clock.role_changed)
     core.driver.role_changes.subscribe(cluster.left_out.role_changed)
-    core.driver.role_changes.subscribe(core.rivals.role_changed)
+    core.driver.role_changes.subscribe(core.split_brain.role_changed)
     core.driver.engine_health.refusals.subscribe(core.refusal_changed)
 
     def use_plugins(plugins: ServerPlugins) -> None:
@@ -249,7 +249,7 @@ def build_server(
     background_tasks: Sequence[Task] = (
         leader.run,
         core.clock.run,
-        core.rivals.run,
+        core.split_brain.run,
         partial(core.completeness.run, own_token),
         core.feed.run,
         core.datacenters.run,
@@ -278,14 +278,14 @@ def build_server(
         call_router=call_router,
         bootstrap=cluster.bootstrap,
         left_out=cluster.left_out,
-        rivals=core.rivals,
+        split_brain=core.split_brain,
         departure=core.departure,
         autopilot=cluster.autopilot,
         reconciler=cluster.reconciler,
         syncs=cluster.syncs,
         sessions=sessions,
         comparer=comparer,
-        key_trials=keys,
+        decryption_checks=keys,
         apply_rate_limit=core.apply_rate_limit,
         use_plugins=use_plugins,
         tasks=(
@@ -328,7 +328,7 @@ class _Core:
         self.acl_mode_check = AclModeCheck(facts.node_name, machine.reader)
         self.levels = FeatureLevels(driver, machine, self.members, self.peers, facts)
         self.clock = LeaderClock(driver, self.peers)
-        self.rivals = Rivals(
+        self.split_brain = SplitBrainGuard(
             consensus=driver,
             former=settings.former_servers,
             servers=self.members.cached_servers,
@@ -337,8 +337,10 @@ class _Core:
             on_change=partial(machine.topics.publish, frozenset({FREEZE_TOPIC})),
             silence_gossip=host.gossip.silence,
         )
-        self.proposer = Proposer(driver, machine, self.levels, self.clock, recorder, self.rivals)
-        self.forwarding = Forwarding(driver, network.pool, self.peers.address_of, hold_s)
+        self.proposer = Proposer(
+            driver, machine, self.levels, self.clock, recorder, self.split_brain
+        )
+        self.forwarding = Forwarder(driver, network.pool, self.peers.address_of, hold_s)
         self.departure = Departure(driver, self.peers, hold_s)
         self.datacenters = DatacenterClients(
             facts.datacenter,
@@ -543,7 +545,7 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         members=core.members,
         peers=core.peers,
         recorder=core.host.recorder,
-        rival=lambda: core.rivals.conflict,
+        other_leader=lambda: core.split_brain.conflict,
         plugins=lambda: core.plugins,
         authorize=access.first_step,
         observer=core.host.observer,
@@ -556,7 +558,7 @@ class _Cluster:
     """The parts that keep the Raft configuration and the catalog in step with the members."""
 
     def __init__(
-        self, core: _Core, state: ReplicatedState, own_token: str, keys: KeyTrials
+        self, core: _Core, state: ReplicatedState, own_token: str, keys: DecryptionChecks
     ) -> None:
         settings = core.settings
         driver = core.driver

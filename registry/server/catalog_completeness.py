@@ -21,7 +21,7 @@ from registry.rpc.stream import Hello
 from registry.runtime.backoff import OUTAGE
 from registry.runtime.tasks import is_set_within
 from registry.server.consensus import ClusterConsensus
-from registry.server.peers.forwarder import Forwarding
+from registry.server.peers.forwarder import Forwarder
 from registry.state.base import WriteCommand
 from registry.state.catalog.records import COMPLETE_TOPIC
 from registry.state.cluster import cluster_identity
@@ -44,7 +44,7 @@ class CatalogCompleteness:
 
     machine: StateMachine
     consensus: ClusterConsensus
-    forwarding: Forwarding
+    forwarding: Forwarder
     propose: WriteCommand
     #: Whether `peers.json` was applied at this start. Reset once the leader has checked for a loss.
     is_recovered: bool

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from registry.raft.membership import ConfigChange, Seal
-from registry.raft.messages import AnyMessage, Configuration, Entry, Era, LogPosition
+from registry.raft.messages import AnyMessage, Configuration, Entry, LogGeneration, LogPosition
 from registry.raft.ready import RoleChange
 from registry.raft.shell.reports import EngineHealth, FollowerView, LogStatus
 from registry.values.telemetry.publisher import Publisher
@@ -86,7 +86,7 @@ class ClusterConsensus(Consensus, Protocol):
     async def wait_until_removed(self) -> None: ...
     async def prepare_seal(self, engine: str) -> Seal: ...
     async def validate_seal(self, seal: Seal) -> None: ...
-    async def wait_for_snapshot(self, era: Era) -> None: ...
+    async def wait_for_snapshot(self, log_generation: LogGeneration) -> None: ...
 
     # Entering a cluster
 
@@ -141,17 +141,17 @@ class ClusterConsensus(Consensus, Protocol):
 
 def log_status(consensus: ClusterConsensus) -> LogStatus:
     """Return which engine holds the log, and whether this server can use that engine."""
-    era = consensus.configuration.era
+    log_generation = consensus.configuration.log_generation
     health = consensus.engine_health
     error = health.condition.problem
     if consensus.outage and not error:
         error = f"{consensus.outage}; another server may know more"
-    epoch = max(0, consensus.term - era.first_term) if era.name else 0
-    engine = era.engine or "raft"
+    epoch = max(0, consensus.term - log_generation.first_term) if log_generation.name else 0
+    engine = log_generation.engine or "raft"
     return LogStatus(
         engine,
         not error,
-        era.name,
+        log_generation.name,
         epoch,
         error,
         health.failures,

@@ -35,7 +35,7 @@ from registry.rpc.acceptor import RpcHandler
 from registry.rpc.caller import RemoteClient
 from registry.rpc.server import RpcServer
 from registry.runtime.map_keys import KeyCounter
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 from registry.runtime.tasks import shielded
 from registry.server.peers.connection_rules import validate_caller
 from registry.server.peers.result_cursors import ResultCursors, new_handle
@@ -72,7 +72,7 @@ async def _validate_content(message: bytes, *, may_write: bool = False) -> None:
         return
     if not may_write:
         limits.CALL.validate(len(message))
-    await take_turn(len(message), may_refuse=True)
+    await wait_for_slice(len(message), may_refuse=True)
     total = 0
     keys = KeyCounter()
 

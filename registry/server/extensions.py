@@ -32,7 +32,7 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     peers: Peers
     recorder: Recorder
     #: Returns the reason for `TwoLeaders` during a split brain, or "". Leader tasks then pause.
-    rival: Callable[[], str]
+    other_leader: Callable[[], str]
     #: Returns what plugins contribute now. A reload may change it.
     plugins: Callable[[], ServerPlugins]
     #: The step that checks a write's token. Run it again after a long wait, in case of a

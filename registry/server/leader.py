@@ -67,30 +67,31 @@ class LeaderTasks:
         machine: StateMachine,
         recorder: Recorder,
         *,
-        has_rival: Callable[[], bool],
+        has_split_brain: Callable[[], bool],
         on_start: Callable[[], None],
         first: Task,
         essential: Sequence[Task],
         others: Sequence[Task],
-        despite_rival: Task,
+        despite_split_brain: Task,
     ) -> None:
         """On becoming leader, call `on_start`, wait until the log is applied (a barrier), await
         `first`, and then run the `essential` tasks and the `others` concurrently.
 
         When a freeze of writes ends, these steps run again, without the barrier.
 
-        While the cluster has another leader, only `despite_rival` runs. The other tasks then start
-        anew, so each session gets a whole TTL. A change of `has_rival` must touch `FREEZE_TOPIC`.
+        While the cluster has another leader, only `despite_split_brain` runs. The other tasks then
+        start anew, so each session gets a whole TTL. A change of `has_split_brain` must touch
+        `FREEZE_TOPIC`.
         """
         self._consensus = consensus
         self._machine = machine
         self._recorder = recorder
-        self._has_rival = has_rival
+        self._has_split_brain = has_split_brain
         self._on_start = on_start
         self._first = first
         self._essential = essential
         self._others = others
-        self._despite_rival = despite_rival
+        self._despite_split_brain = despite_split_brain
         self._must_step_down = asyncio.Event()
         self._stepped_down_at_s = -math.inf
         self._leading = asyncio.Event()
@@ -174,17 +175,17 @@ class LeaderTasks:
             await self._first()
             async with asyncio.TaskGroup() as group:
                 running = [
-                    group.create_task(self._work_without_rival()),
-                    group.create_task(self._supervise(self._despite_rival)),
+                    group.create_task(self._work_without_split_brain()),
+                    group.create_task(self._supervise(self._despite_split_brain)),
                 ]
                 await self._until(lambda: self._machine.freeze.is_on)
                 for each in running:
                     each.cancel()
 
-    async def _work_without_rival(self) -> None:
+    async def _work_without_split_brain(self) -> None:
         while True:
-            if self._has_rival():
-                await self._until(lambda: not self._has_rival())
+            if self._has_split_brain():
+                await self._until(lambda: not self._has_split_brain())
                 self._on_start()
             async with asyncio.TaskGroup() as group:
                 running = [
@@ -192,7 +193,7 @@ class LeaderTasks:
                     for task in self._essential
                 ]
                 running += [group.create_task(self._supervise(task)) for task in self._others]
-                await self._until(self._has_rival)
+                await self._until(self._has_split_brain)
                 for each in running:
                     each.cancel()
 

@@ -19,7 +19,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.raft.membership import ChangePending, Seal
-from registry.raft.messages import Era
+from registry.raft.messages import LogGeneration
 from registry.server.cluster.peer_verifier import is_responding
 from registry.server.consensus import ClusterConsensus
 from registry.server.peers.members import Members
@@ -65,7 +65,7 @@ class Migrations:
         if isinstance(call, SealCall):
             await self._validate_seal(call)
         else:
-            await self._wait_for_leader(call.era)
+            await self._wait_for_leader(call.log_generation)
         return None
 
     # -- the leader --------------------------------------------------------------------------
@@ -77,7 +77,7 @@ class Migrations:
             kind = ChangePending if to == self._target else Rejected
             raise kind(f"a migration to {self._target} is in progress")
         engine = "" if to == "raft" else to
-        former = self._driver.configuration.era
+        former = self._driver.configuration.log_generation
         if engine != former.engine:
             self._target = to or "raft"
             try:
@@ -85,12 +85,14 @@ class Migrations:
             finally:
                 self._target = ""
                 self._seal = None
-        era = self._driver.configuration.era
-        await self._wait_for_leader(era)
-        behind = await self._errors_of_others(MovedCall(era)) if era.number else {}
-        if era.engine:
-            await self._wait_for_snapshot(era)
-        return MigrationReport(former, era, sorted(behind))
+        log_generation = self._driver.configuration.log_generation
+        await self._wait_for_leader(log_generation)
+        behind = (
+            await self._errors_of_others(MovedCall(log_generation)) if log_generation.number else {}
+        )
+        if log_generation.engine:
+            await self._wait_for_snapshot(log_generation)
+        return MigrationReport(former, log_generation, sorted(behind))
 
     async def _append_seal(self, engine: str) -> None:
         refused = f"cannot migrate to {self._target}"
@@ -109,18 +111,19 @@ class Migrations:
             "migrating: to=%s log=%s former_log=%s",
             self._target,
             seal.name or "none",
-            self._driver.configuration.era.name or "none",
+            self._driver.configuration.log_generation.name or "none",
         )
         await self._driver.change_configuration(seal)  # refused if the servers have changed
 
-    async def _wait_for_snapshot(self, era: Era) -> None:
+    async def _wait_for_snapshot(self, log_generation: LogGeneration) -> None:
         try:
             async with asyncio.timeout(SNAPSHOT_LIMIT_S):
-                await self._driver.wait_for_snapshot(era)
+                await self._driver.wait_for_snapshot(log_generation)
         except TimeoutError:
             raise TimedOut(
-                f"the log continues on {era.engine}, but the leader has not stored the state "
-                "there yet; keep the servers' data, read the leader's log, and repeat the command"
+                f"the log continues on {log_generation.engine}, but the leader has not stored "
+                "the state there yet; keep the servers' data, read the leader's log, and "
+                "repeat the command"
             ) from None
 
     def _unready_servers(self) -> dict[str, str]:
@@ -166,16 +169,16 @@ class Migrations:
             return False
         return True
 
-    async def _wait_for_leader(self, era: Era) -> None:
+    async def _wait_for_leader(self, log_generation: LogGeneration) -> None:
         driver = self._driver
         try:
             async with asyncio.timeout(MOVE_LIMIT_S):
-                while driver.term < era.first_term or not driver.leader_id:
+                while driver.term < log_generation.first_term or not driver.leader_id:
                     await self._next_leader_change()
         except TimeoutError:
             raise TimedOut(
-                f"the log continues on {era.engine or 'raft'}, but has no leader there yet; "
-                "see: registry operator raft list-peers"
+                f"the log continues on {log_generation.engine or 'raft'}, but has no leader "
+                "there yet; see: registry operator raft list-peers"
             ) from None
 
 

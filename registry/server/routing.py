@@ -18,7 +18,7 @@ from registry.calls.dumps import DumpCall, StaleDumpCall
 from registry.calls.state import CommandCall, QueryCall
 from registry.errors import NoLeader, NotLeader, OutcomeUnknown, ServersFrozen, TokenNotFound
 from registry.server.consensus import Consensus
-from registry.server.peers.forwarder import TEMPORARY_REFUSALS, Forwarding
+from registry.server.peers.forwarder import TEMPORARY_REFUSALS, Forwarder
 from registry.server.writes.pipeline import WritePipeline
 from registry.state.base import (
     Command,
@@ -49,7 +49,7 @@ class LocalCalls(Protocol):
 
 class WriteRouter(msgspec.Struct, frozen=True):
     here: WritePipeline
-    forwarding: Forwarding
+    forwarding: Forwarder
     machine: StateMachine
 
     async def write[T](self, command: Command[T], token: str = "") -> T | Refused:
@@ -99,7 +99,7 @@ class WriteRouter(msgspec.Struct, frozen=True):
 
 class ReadRouter(msgspec.Struct, frozen=True):
     here: LocalReads
-    forwarding: Forwarding
+    forwarding: Forwarder
     consensus: Consensus
     #: Adds to the metric that counts reads.
     count: Callable[[int], None]
@@ -135,7 +135,7 @@ class ReadRouter(msgspec.Struct, frozen=True):
 
 class CallRouter(msgspec.Struct, frozen=True):
     here: LocalCalls
-    forwarding: Forwarding
+    forwarding: Forwarder
 
     async def ask[T](self, call: Call[T], token: str = "") -> T:
         """Answer a call here, or forward it if only the leader can answer.

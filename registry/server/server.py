@@ -17,7 +17,7 @@ from registry.server.cluster.bootstrap import Bootstrap
 from registry.server.cluster.departure import Departure
 from registry.server.cluster.left_out import LeftOutCheck
 from registry.server.cluster.reconcile import Reconciler
-from registry.server.cluster.split_brain import Rivals
+from registry.server.cluster.split_brain import SplitBrainGuard
 from registry.server.consensus import ClusterConsensus, log_status
 from registry.server.datacenters import DatacenterClients
 from registry.server.digests.comparer import Comparer
@@ -31,7 +31,7 @@ from registry.server.peers.peers import Peers
 from registry.server.reads.cache_validator import CacheValidator
 from registry.server.reads.read_runner import Reads
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
-from registry.server.secrets.decryption_checks import KeyTrials
+from registry.server.secrets.decryption_checks import DecryptionChecks
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
 from registry.server.writes.proposals import Proposer
@@ -65,14 +65,14 @@ class Server:
     call_router: CallRouter
     bootstrap: Bootstrap
     left_out: LeftOutCheck
-    rivals: Rivals
+    split_brain: SplitBrainGuard
     departure: Departure
     autopilot: Autopilot
     reconciler: Reconciler
     syncs: AgentSyncs
     sessions: SessionExpiry
     comparer: Comparer
-    key_trials: KeyTrials
+    decryption_checks: DecryptionChecks
     #: Applies the rate limits to a request with a consistency mode. Raises `RateLimited`.
     apply_rate_limit: Callable[[object, str], None]
     #: Replaces the plugins' contributions, after a reload.

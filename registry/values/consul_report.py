@@ -28,7 +28,7 @@ _NO_LOSS: Final = {
 }
 
 
-class Finding(msgspec.Struct, rename="pascal"):
+class RecordGroup(msgspec.Struct, rename="pascal"):
     """Records of one kind that are reported for the same reason. It never contains secrets."""
 
     kind: str  # a plural, such as "tokens"
@@ -56,9 +56,9 @@ class ConsulReport(msgspec.Struct, rename="pascal"):
     #: Counts of bookkeeping and history records, which the target program does not need.
     not_needed: dict[str, int] = {}
     #: Records that are converted, but with a loss or a limitation.
-    warnings: list[Finding] = []
-    skipped: list[Finding] = []
-    refused: list[Finding] = []
+    warnings: list[RecordGroup] = []
+    skipped: list[RecordGroup] = []
+    refused: list[RecordGroup] = []
 
     def refusal(self) -> str | None:
         """One line that says why the snapshot cannot be restored, or None."""
@@ -72,15 +72,15 @@ class ConsulReport(msgspec.Struct, rename="pascal"):
         )
 
 
-def add_finding(findings: list[Finding], kind: str, reason: str, name: str = "") -> None:
+def add_finding(findings: list[RecordGroup], kind: str, reason: str, name: str = "") -> None:
     """Add one record to the finding with this kind and reason, creating the finding if needed."""
     reason = printable(reason)
     found = next((each for each in findings if each.reason == reason and each.kind == kind), None)
     if found is None:
         if len(findings) == FINDINGS_MAX:
-            findings.append(Finding("further records", "other reasons"))
+            findings.append(RecordGroup("further records", "other reasons"))
         elif len(findings) < FINDINGS_MAX:
-            findings.append(Finding(kind, reason))
+            findings.append(RecordGroup(kind, reason))
         found = findings[-1]
     found.count += 1
     if name and len(found.names) < NAMES_MAX:

@@ -39,7 +39,7 @@ async def cluster(
     async with cluster_of(3, raft=timing, engine=name, engines=engines, name=new_name()) as cluster:
         leader = await cluster.leader()
         await leader.server.write(KvSet(key=b"a", value=b"first"))
-        assert leader.driver.configuration.era.engine == name
+        assert leader.driver.configuration.log_generation.engine == name
         yield cluster
 
 

@@ -6,12 +6,12 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.shell.engine.calls import EngineCalls
 from registry.raft.shell.engine.history.comparison import Comparison
-from registry.raft.shell.engine.history.engine_generation import Generations
+from registry.raft.shell.engine.history.engine_generation import EngineGenerations
 from registry.raft.shell.engine.history.recovery import History
 from registry.raft.shell.engine.liveness.contacts import standing
 from registry.raft.shell.engine.ownership.bindings import mismatch
-from registry.raft.shell.engine.ownership.bootstrap import Founding
-from registry.raft.shell.engine.snapshots.compaction import Trimming
+from registry.raft.shell.engine.ownership.bootstrap import EngineBootstrap
+from registry.raft.shell.engine.snapshots.compaction import EngineCompaction
 from registry.raft.shell.leader_snapshots import LeaderSnapshots
 from registry.raft.shell.reports import EngineHealth
 from registry.testing.memory_engine import LogInMemory
@@ -42,12 +42,18 @@ ENGINE_RULES = {
     ),
     "trim-below-snapshot": Rule(
         "the leader trims entries that no snapshot in the engine covers",
-        [(Trimming._tidy, "index = min(stored.meta.index, tail, max(", "index = min(tail, max(")],
+        [
+            (
+                EngineCompaction._tidy,
+                "index = min(stored.meta.index, tail, max(",
+                "index = min(tail, max(",
+            )
+        ],
         Seed(0, "--seconds 10 --servers 3 --engine etcd"),
     ),
     "late-manifest": Rule(
         "the leader deletes the pieces of a manifest that may still arrive",
-        [(Trimming._publish, "suppress(EngineUnavailable)", "suppress()")],
+        [(EngineCompaction._publish, "suppress(EngineUnavailable)", "suppress()")],
         "server/test_engine_snapshots.py::test_a_manifest_that_arrives_late_finds_its_pieces",
     ),
     "cut-off": Rule(
@@ -89,12 +95,12 @@ ENGINE_RULES = {
     ),
     "former-primary": Rule(
         "a server uses a primary of an earlier generation",
-        [(Generations.validate, "if found < self.highest:", "if False:")],
+        [(EngineGenerations.validate, "if found < self.highest:", "if False:")],
         Seed(1, "--seconds 1 --servers 3 --faults former_primary"),
     ),
     "generation-sync": Rule(
         "an idle server forgets the generation in a crash",
-        [(Generations.learn, "self._sync()", "pass")],
+        [(EngineGenerations.learn, "self._sync()", "pass")],
         Seed(0, "--seconds 1 --servers 1 --faults transfer former_primary"),
     ),
     "diverged": Rule(
@@ -112,7 +118,7 @@ ENGINE_RULES = {
     ),
     "name": Rule(
         "blank servers start an empty cluster beside a complete log",
-        [(Founding._has_data, "return length > 1", "return False")],
+        [(EngineBootstrap._has_data, "return length > 1", "return False")],
         Seed(0, "--seconds 1 --servers 3 --faults transfer blank_servers"),
     ),
     "lease-end": Rule(

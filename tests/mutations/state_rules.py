@@ -5,7 +5,7 @@ from registry.server.digests import results
 from registry.server.expiry import SessionExpiry, SessionTimers
 from registry.server.leader import Housekeeping
 from registry.server.lock_delays import LockDelays
-from registry.server.peers.forwarder import Forwarding
+from registry.server.peers.forwarder import Forwarder
 from registry.server.reads.read_runner import Reads, is_fresh_enough
 from registry.state import kv, lock_commands, sessions
 from registry.state.catalog.commands import set_check
@@ -144,7 +144,7 @@ STATE_RULES = {
         "a follower repeats a write whose answer was lost",
         [
             (
-                Forwarding.to_leader,
+                Forwarder.to_leader,
                 "not call.repeatable:\n                waited_s",
                 "False:\n                waited_s",
             )

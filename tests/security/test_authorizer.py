@@ -179,7 +179,7 @@ async def test_the_server_port_needs_a_token_too(server: Guarded) -> None:
                 digests.CompareCall(hop),
                 digests.ReportCall(),
                 digests.DigestCall(""),
-                digests.FindingsCall(),
+                digests.ResultsCall(),
                 KeyReportCall(hop),
                 KeyReportCall(hop, []),
                 TryKeysCall([]),

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from registry.app.validation import validate_paths
-from registry.config.validation_report import Verdict
+from registry.config.validation_report import KeyStatus
 from registry.errors import CommandRefused
 from registry.hooks import CheckResult, CheckType, ServiceTransform, hookimpl
 from registry.plugin_api import Rule
@@ -132,20 +132,20 @@ async def test_validate_names_the_stored_check_that_a_restart_makes_critical(
     plugin = tmp_path / "nagios.py"
     flags = (*SERVER, f"-plugin-dir={tmp_path}")
 
-    def verdicts(*plugin_dirs: Path, **settings: object) -> list[Verdict]:
+    def verdicts(*plugin_dirs: Path, **settings: object) -> list[KeyStatus]:
         file.write_text(json.dumps({"data_dir": str(data), "bind_addr": "127.0.0.1", **settings}))
         found = validate_paths([file], "", [*map(str, plugin_dirs)])
         named = [each.verdict for each in found.findings if '"service:web"' in each.reason]
-        assert bool(found.errors.found) == (Verdict.FAILS in named)
+        assert bool(found.errors.found) == (KeyStatus.FAILS in named)
         return named
 
     plugin.write_text(PLUGIN.format("Declared"))
     async with agent_in_process(arguments=flags, data_dir=data) as agent:
         await agent.http.put("/v1/agent/service/register", json={"Name": "web", "Check": CHECK})
         assert verdicts(tmp_path) == []
-        assert verdicts() == [Verdict.WARNING]
+        assert verdicts() == [KeyStatus.WARNING]
         plugin.write_text(PLUGIN.format("CheckType"))
-        assert verdicts(tmp_path) == [Verdict.FAILS]
+        assert verdicts(tmp_path) == [KeyStatus.FAILS]
         assert verdicts(tmp_path, enable_script_checks=True) == []
         assert verdicts(tmp_path, service={"name": "web", "check": CHECK}) == []
 

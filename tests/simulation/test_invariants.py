@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from registry.raft.messages import AppendReply, Entry, EntryKind, Era, VoteReply
+from registry.raft.messages import AppendReply, Entry, EntryKind, LogGeneration, VoteReply
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.disk import DiskLog
 from simulation.checks.entries import Entries
@@ -23,7 +23,7 @@ LEADER = CoreState(2, True, 9, 3, 2, 3, OLD, None)
 def server() -> Any:
     """The server "a" on Raft, which has synced five entries."""
     server = MagicMock(disk=StoreDisk())
-    server.driver.server_id, server.driver._state.core.config.era = "a", Era()
+    server.driver.server_id, server.driver._state.core.config.log_generation = "a", LogGeneration()
     DiskLog(server.disk.durable).save(None, log_of(1, 1, 2, 2, 2))
     return server
 

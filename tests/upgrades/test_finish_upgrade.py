@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from registry import __version__
-from registry.agent.self_checks.dry_run_start import run_trial
+from registry.agent.self_checks.dry_run_start import dry_run_start
 from registry.app.validation import validate_paths
 from registry.hooks import hookimpl
 from registry.state.level import FEATURE_LEVEL
@@ -120,7 +120,7 @@ async def test_a_newer_snapshot_is_refused_until_the_finish() -> None:
 
 
 async def test_a_trial_start_refuses_a_version_that_cannot_read_the_data() -> None:
-    trial = await run_trial("a", ["-dev"], data_level=FEATURE_LEVEL + 1)
+    trial = await dry_run_start("a", ["-dev"], data_level=FEATURE_LEVEL + 1)
     assert "the installed version cannot read" in trial.objection
 
 

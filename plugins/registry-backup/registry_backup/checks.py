@@ -10,7 +10,8 @@ from registry.plugin_api import SnapshotInfo
 
 from .status import Status, Verdict
 
-#: How long one call waits for a trial restore. Calls time out after 10 s, so the caller asks again.
+#: How long one call waits for a dry-run restore. Calls time out after 10 s, so the caller asks
+#: again.
 WAIT_S = 3.0
 #: A backup is overdue after two intervals and this time.
 GRACE_S = 60.0

@@ -16,7 +16,7 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     size_bytes: int
 
 
-class Verdict(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+class Verification(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The response of `POST /v1/backup/verify`. `error` is empty if the restore worked."""
 
     node: str

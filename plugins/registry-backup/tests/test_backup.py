@@ -1,4 +1,4 @@
-"""Backups of a running agent: schedule, trial load, retention, status and permissions."""
+"""Backups of a running agent: schedule, dry-run load, retention, status and permissions."""
 
 import asyncio
 import json

@@ -7,14 +7,14 @@ import pytest
 from registry_consul_move.from_consul.clusters import RaftPeer
 from registry_consul_move.from_consul.preflight import (
     AgentSettings,
+    DryRun,
     SourceSurvey,
-    Trial,
     findings_of,
 )
 from registry_consul_move.from_consul.survey import settings_of
 
 from registry.values.consul_report import ConsulReport
-from registry.values.consul_report import Finding as Records
+from registry.values.consul_report import RecordGroup as Records
 from registry.values.members import Member, MemberStatus
 
 
@@ -28,19 +28,19 @@ def old(
 
 SERVER = old("s1")
 SETTINGS = AgentSettings(name="s1", has_acls=True)
-TRIAL = Trial(size_bytes=2000, report=ConsulReport(taken={"keys": 3}))
+DRY_RUN = DryRun(size_bytes=2000, report=ConsulReport(taken={"keys": 3}))
 SINGLE_SERVER = SourceSurvey(
     settings=SETTINGS,
     members=[SERVER],
     peers=[RaftPeer("s1", "10.0.0.1", 8300)],
-    trial=TRIAL,
+    dry_run=DRY_RUN,
     datacenters=["dc1"],
     namespaces=["default"],
 )
 
 
 def reporting(**lists: Any) -> dict[str, Any]:
-    return {"trial": replace(TRIAL, report=ConsulReport(**lists))}
+    return {"trial": replace(DRY_RUN, report=ConsulReport(**lists))}
 
 
 @pytest.mark.parametrize(

@@ -9,14 +9,14 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 from registry_consul_move.from_consul.clusters import RaftPeer
-from registry_consul_move.from_consul.preflight import AgentSettings, Level, Trial
+from registry_consul_move.from_consul.preflight import AgentSettings, DryRun, Level
 from registry_consul_move.to_consul import arrival, handover, in_place
 from registry_consul_move.to_consul.in_place import command_line
 from registry_consul_move.to_consul.preflight import Cluster, of_copy, of_our_side
 
 from registry.cli.command import CommandError
 from registry.client import Client, Settings
-from registry.values.consul_report import ConsulReport, Finding
+from registry.values.consul_report import ConsulReport, RecordGroup
 from registry.values.members import Member, MemberStatus
 
 
@@ -42,12 +42,12 @@ def test_our_clients_must_go_back_first() -> None:
 def test_only_lost_data_is_a_warning() -> None:
     report = ConsulReport(
         taken={"keys": 1_000_000},
-        warnings=[Finding("policies", "written in another form", 1)],
-        skipped=[Finding(kind, "", 1) for kind in ("lock delays", "releases")],
+        warnings=[RecordGroup("policies", "written in another form", 1)],
+        skipped=[RecordGroup(kind, "", 1) for kind in ("lock delays", "releases")],
     )
     dead = msgspec.structs.replace(OUR_CLIENT, status=MemberStatus.FAILED)
     ours = replace(OURS, members=[OUR_SERVER, dead], datacenters=["dc1", "dc2"])
-    found = [*of_our_side(ours), *of_copy(Trial(size_bytes=1, report=report))]
+    found = [*of_our_side(ours), *of_copy(DryRun(size_bytes=1, report=report))]
     assert [each.topic for each in found if each.level is not Level.NOTE] == ["lost-releases"]
 
 

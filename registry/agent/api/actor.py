@@ -33,7 +33,7 @@ from registry.errors import (
     Unavailable,
 )
 from registry.plugin_api import Read, Result
-from registry.runtime.shares import CallBudget, CallerPath, Urgency, current_caller, has_written
+from registry.runtime.shares import CallBudget, FlowKey, Priority, current_caller, has_written
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN
@@ -57,7 +57,7 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
     loop: asyncio.AbstractEventLoop
     #: Limits concurrent API calls. None for an HTTP client, whose requests are limited already.
     budget: CallBudget | None
-    caller: CallerPath
+    caller: FlowKey
     #: The token to act with, or None if the plugin acts on its own behalf.
     token: str | None
     #: Returns the permissions that the plugin declares now; all permissions for a client.
@@ -149,11 +149,11 @@ class Actor(msgspec.Struct, frozen=True, kw_only=True):
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(admitted, self.loop))
 
     async def _admitted[T](self, work: Callable[[], Awaitable[T]], blocks: bool) -> T:
-        urgency = Urgency.BLOCKING if blocks else Urgency.USUAL
+        priority = Priority.BLOCKING if blocks else Priority.NORMAL
         before = current_caller.set(self.caller)
         try:
             with self.explaining_denials():
-                return await (self.budget.run(0, work, urgency) if self.budget else work())
+                return await (self.budget.run(0, work, priority) if self.budget else work())
         except TokenNotFound as error:
             if self.is_server:
                 raise Unavailable("this server is not in the Raft configuration") from error

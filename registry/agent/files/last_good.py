@@ -22,7 +22,7 @@ from registry.config.files import (
 )
 from registry.config.flags import AgentFlags
 from registry.config.formats import Load
-from registry.config.validation_report import Finding, file_and_line, of_warning
+from registry.config.validation_report import KeyReport, file_and_line, of_warning
 from registry.errors import ConfigError, escape_bytes
 from registry.runtime import start_state
 from registry.runtime.checksummed_files import checksum
@@ -138,7 +138,7 @@ def take_unclear_that_ran(
     return taken
 
 
-def warning_of_unclear(error: ConfigError) -> Finding:
+def warning_of_unclear(error: ConfigError) -> KeyReport:
     text = f"{error.reason}. The file loads as before, but the next edit must correct this"
     return of_warning(text, "file", error.file or "")
 

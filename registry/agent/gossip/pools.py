@@ -30,7 +30,7 @@ from registry.membership.serf.key_queries import PLAIN_TEXT
 from registry.membership.serf.queries import NewQuery
 from registry.membership.serf.values import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from registry.membership.shell.pool import GossipPool
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import task_group
 from registry.values.coordinates import Coordinate
@@ -206,7 +206,7 @@ class Pools:
         async def publish_events() -> None:
             async for event in events:
                 if isinstance(event, UserEvent) and event.name != FORCED_LEAVE:
-                    await take_turn(len(event.payload))  # its filters may be slow to compile
+                    await wait_for_slice(len(event.payload))  # its filters may be slow to compile
                     self.user_events.publish(event)
                 elif isinstance(event, QueryEvent) and event.name == QUERY:
                     self.fingerprint_queries.publish(event)

@@ -1,4 +1,4 @@
-"""Runs programs for remote execution and trial starts (`registry.programs`).
+"""Runs programs for remote execution and dry-run starts (`registry.programs`).
 
 Standard output and standard error share one pipe, which the event loop reads.
 """

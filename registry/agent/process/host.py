@@ -1,7 +1,7 @@
 """Validates the addresses, sockets, directories and users that an agent needs on this host.
 
 A reload skips this, because a running agent keeps its sockets and files even if an interface or a
-directory disappears. Write permissions are checked only by a start and a trial start, because
+directory disappears. Write permissions are checked only by a start and a dry-run start, because
 `registry validate` may run as another user than the agent, and outside its systemd unit.
 """
 
@@ -39,7 +39,7 @@ def validate_write_permissions(config: AgentConfig) -> None:
     errors = ErrorCollector()
     for key, name in (*_written_files(config), *_written_directories(config)):
         path = Path(name).absolute()
-        if is_device(path):  # a trial start has another /dev/stdout than the agent
+        if is_device(path):  # a dry-run start has another /dev/stdout than the agent
             continue
         # A start creates the file and its directories if they are missing.
         nearest = next(each for each in (path, *path.parents) if os.path.exists(each))

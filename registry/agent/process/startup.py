@@ -31,9 +31,10 @@ from registry.plugins.discovery import in_directories
 from registry.plugins.log_engines import log_opener
 from registry.plugins.settings import PluginSelection
 
-#: Begins the line with the result of a trial start. Other versions read it, so it must not change.
-TRIAL_REPORT = "\ntrial start: "
-#: Begins a result of a trial start in which only a plugin has failed.
+#: Begins the line with the result of a dry-run start. Other versions read it, so it must not
+#: change.
+DRY_RUN_REPORT = "\ntrial start: "
+#: Begins a result of a dry-run start in which only a plugin has failed.
 BROKEN_PLUGIN = "the plugin "
 
 

@@ -50,7 +50,7 @@ from registry.membership.shell.pool import GossipPool
 from registry.plugins import Plugins
 from registry.plugins.log_engines import log_mismatch, log_opener
 from registry.raft.membership import new_cluster_id
-from registry.raft.messages import Configuration, Era
+from registry.raft.messages import Configuration, LogGeneration
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap, holds_raft_state, stored_identity
 from registry.raft.shell.reports import LogStatus
@@ -160,7 +160,7 @@ class ServerRole(AgentRole):
             calls: CallTable = {
                 **(self._issuer.calls() if self._issuer else {}),
                 **{each.request: each.answer for each in plugins.call_handlers()},
-                **plugin_call_table(plugins, lambda node: self._self_checks.trial(node)),
+                **plugin_call_table(plugins, lambda node: self._self_checks.dry_run(node)),
                 AllFindingsCall: lambda _, call: self._self_checks.of_all(call),
                 UpgradePlanCall: lambda *_: plan_finish(
                     self.server, config, self._self_checks.of_all
@@ -345,7 +345,10 @@ def _open_state(
         # The store is new, so delete leftover snapshots: they may belong to another cluster.
         remove_tree(data_dir / "raft" / "snapshots")
     if founds_now and not holds_raft_state(store):
-        first = Configuration((RaftServer(node_id, address),), era=Era(engine=config.first_engine))
+        first = Configuration(
+            (RaftServer(node_id, address),),
+            log_generation=LogGeneration(engine=config.first_engine),
+        )
         cluster_id = new_cluster_id(first.servers, config.first_engine)
         bootstrap(store, first, ServerIdentity(node_id, cluster_id))
     validate_state_level(store, f"data directory {data_dir}")
@@ -407,6 +410,6 @@ class _LogEngines:
         return await log_opener(self._plugins, engine)(name)
 
     def report_mismatch(self, configuration: Configuration) -> None:
-        if configuration.servers and configuration.era.engine != self._in_use:
-            self._in_use = configuration.era.engine
+        if configuration.servers and configuration.log_generation.engine != self._in_use:
+            self._in_use = configuration.log_generation.engine
             log_mismatch(self._plugins, self._configured or "raft", self._in_use or "raft")

@@ -89,7 +89,7 @@ async def two_sides(server: Server, caller: Caller) -> list[Finding]:
     found = "The servers run as two clusters with separate data"
     if len(leaders) > 1:
         found = f"There are two leaders, {' and '.join(leaders)}"
-    if conflict := server.rivals.conflict:
+    if conflict := server.split_brain.conflict:
         found += (
             f". {caller.agent.node_name} refuses writes until one side is stopped, "
             f"because {conflict}"
@@ -113,7 +113,7 @@ async def answers_of_two_sides(server: Server) -> Mapping[str, PeersAnswer]:
     asked = await server.peers.ask_each(
         sorted(ids), PeersCall(confirmed=True), limit_s=SIDE_ANSWER_S, here=server.ask
     )
-    answers = dict(server.rivals.other_side)  # gossip may not list these servers
+    answers = dict(server.split_brain.other_side)  # gossip may not list these servers
     answers |= {
         server.peers.address_of(server_id): answer
         for server_id, answer in asked.items()

@@ -52,10 +52,13 @@ def core_checks(server: Server, pools: Pools) -> list[SelfCheck]:
         agent_check(name="plugin-versions", run=plugin_versions),
         agent_check(name=RESTART, run=restart),
         agent_check(
-            name="secrets", run=lambda it: undecryptable(server.key_trials, it.agent.node_name)
+            name="secrets",
+            run=lambda it: undecryptable(server.decryption_checks, it.agent.node_name),
         ),
         agent_check(
-            name="secrets-keys", run=lambda _: unshared_keys(server.key_trials), where="leader"
+            name="secrets-keys",
+            run=lambda _: unshared_keys(server.decryption_checks),
+            where="leader",
         ),
         agent_check(name="state", run=partial(incoming_state, server)),
         agent_check(name="tasks", run=partial(failing_tasks, server)),
@@ -143,7 +146,7 @@ async def several_keys(server: Server, caller: Caller) -> list[Finding]:
     tls = security.rules.dialling
     counts = {
         "gossip keys": len(security.lan_keys()),
-        "secrets keys": len((await server.key_trials.own_keys([])).loaded),
+        "secrets keys": len((await server.decryption_checks.own_keys([])).loaded),
         "certificate authorities": len(tls.get_ca_certs()) if tls else 0,
     }
     several = ", ".join(f"{count} {name}" for name, count in counts.items() if count > 1)

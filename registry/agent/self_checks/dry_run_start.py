@@ -20,9 +20,9 @@ import msgspec
 from registry.agent.caller import Caller
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart, run_process
-from registry.agent.plugin_calls import TRIAL_START, PluginCall, PluginMessage
+from registry.agent.plugin_calls import DRY_RUN_START, PluginCall, PluginMessage
 from registry.agent.process.listen_sockets import PortUse
-from registry.agent.process.startup import BROKEN_PLUGIN, TRIAL_REPORT
+from registry.agent.process.startup import BROKEN_PLUGIN, DRY_RUN_REPORT
 from registry.calls.base import decode
 from registry.config.flags import parse_agent_flags
 from registry.config.formats import FORMATS, Load
@@ -35,8 +35,8 @@ from registry.runtime.process_names import named
 logger = logging.getLogger("registry.agent")
 
 #: Time limits for the new process, and for the answer of its server.
-TRIAL_S = 15.0
-TRIAL_ANSWER_S = 17.0
+DRY_RUN_S = 15.0
+DRY_RUN_ANSWER_S = 17.0
 
 _OUTPUT_BYTES_MAX = 8192
 
@@ -60,8 +60,8 @@ print("", *entry_points(group={GROUP!r}).names, sep="\\n")
 """
 
 
-class Trial(msgspec.Struct, frozen=True):
-    """The result of a trial start. No field is set if the agent cannot be tried."""
+class DryRunResult(msgspec.Struct, frozen=True):
+    """The result of a dry-run start. No field is set if the agent cannot be tried."""
 
     has_passed: bool = False
     #: Why the server must keep running, with the remedy.
@@ -70,31 +70,31 @@ class Trial(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-def trial_call(node: str) -> PluginCall:
-    """Return the call that asks any server for a `Trial` of the server with this name or id."""
+def dry_run_call(node: str) -> PluginCall:
+    """Return the call that asks any server for a dry run of the server with this name or id."""
     request = node.encode(errors="replace")
-    return PluginCall(PluginMessage(*TRIAL_START, "", request))
+    return PluginCall(PluginMessage(*DRY_RUN_START, "", request))
 
 
-async def ask_for_trial(caller: Caller, node: str) -> Trial:
-    """Return the trial of the server `node`. Raises `PermissionDenied`, `NoPath`."""
+async def ask_for_dry_run(caller: Caller, node: str) -> DryRunResult:
+    """Return the dry run of the server `node`. Raises `PermissionDenied`, `NoPath`."""
     try:
-        return decode(await caller.ask(trial_call(node)), Trial)
+        return decode(await caller.ask(dry_run_call(node)), DryRunResult)
     except NoPath, PermissionDenied:
         raise
     except RegistryError as error:
         return _undecided(node, str(error))
 
 
-async def run_trial(
+async def dry_run_start(
     name: str,
     arguments: Sequence[str],
     held: Sequence[PortUse] = (),
     data_level: int = 1,
     plugins: Collection[str] = (),
     formats: Mapping[str, Load] = FORMATS,
-) -> Trial:
-    """Try the arguments of `registry agent` in the build that starts next, for at most `TRIAL_S`.
+) -> DryRunResult:
+    """Try the arguments of `registry agent` in the build that starts next, for at most `DRY_RUN_S`.
 
     `held` has the ports of the running server, which its stop will free. `data_level` is the
     feature level of its data, and `plugins` has the names of the plugins that it runs.
@@ -103,26 +103,28 @@ async def run_trial(
     request = json.dumps([arguments, msgspec.to_builtins(held)]).encode()
     output = OutputTail(_OUTPUT_BYTES_MAX)
     try:
-        async with asyncio.timeout(TRIAL_S):
+        async with asyncio.timeout(DRY_RUN_S):
             python, moved_program = await asyncio.to_thread(next_start)
             # A build's Python can work although its program does not, as in a renamed environment.
             if moved_program and (status := await run_process([moved_program, "version"], output)):
                 return _failed(name, status, output.text())
             command = [*_command(python, _PROGRAM), str(data_level)]
             status = await run_process(command, output, stdin=request)
-            if status or TRIAL_REPORT not in output.text():
+            if status or DRY_RUN_REPORT not in output.text():
                 return _failed(name, status, output.text(), data_level)
             missing = await _missing_plugins(python, arguments, plugins, formats)
     except TimeoutError:
-        return _undecided(name, f"a trial start did not end within {TRIAL_S:g} s")
+        return _undecided(name, f"a trial start did not end within {DRY_RUN_S:g} s")
     except CannotStart as error:
         cause = f"its program cannot be started: {error}"
-        return Trial(objection=f"{name} could fail to restart, because {cause}. Fix that first.")
+        return DryRunResult(
+            objection=f"{name} could fail to restart, because {cause}. Fix that first."
+        )
     warning = (
         f"{name} would restart without these plugins, which it runs now: {', '.join(missing)}. "
         "If you need them, add them to the build that starts next."
     )
-    return Trial(has_passed=True, warnings=(warning,) if missing else ())
+    return DryRunResult(has_passed=True, warnings=(warning,) if missing else ())
 
 
 def _command(python: str, code: str) -> list[str]:
@@ -144,7 +146,7 @@ async def _missing_plugins(
 
 def _plugins_in_directories(arguments: Sequence[str], formats: Mapping[str, Load]) -> set[str]:
     flags = parse_agent_flags(arguments)
-    with suppress(ConfigError):  # a directory was removed after the trial
+    with suppress(ConfigError):  # a directory was removed after the dry run
         directories = [
             *map(Path, flags.plugin_dirs),
             *plugin_selection(flags, formats).directories(),
@@ -153,10 +155,10 @@ def _plugins_in_directories(arguments: Sequence[str], formats: Mapping[str, Load
     return set()
 
 
-def _failed(name: str, status: int, output: str, data_level: int = 1) -> Trial:
-    printed, has_report, report = output.rpartition(TRIAL_REPORT)
+def _failed(name: str, status: int, output: str, data_level: int = 1) -> DryRunResult:
+    printed, has_report, report = output.rpartition(DRY_RUN_REPORT)
     if status == _TOO_OLD:
-        return Trial(
+        return DryRunResult(
             objection=f"{name} would fail to restart, because the installed version cannot read "
             f"data of feature level {data_level}. Return to the newer version."
         )
@@ -166,8 +168,10 @@ def _failed(name: str, status: int, output: str, data_level: int = 1) -> Trial:
     cause = report.partition("\n")[0] if has_report else "its installation or settings"
     effect = "restart without" if cause.startswith(BROKEN_PLUGIN) else "fail to restart, because of"
     remedy = "Keep it running, and fix that. Its log has the reason."
-    return Trial(objection=f"{name} would {effect} {cause}. {remedy}")
+    return DryRunResult(objection=f"{name} would {effect} {cause}. {remedy}")
 
 
-def _undecided(name: str, reason: str) -> Trial:
-    return Trial(objection=f"Cannot tell whether {name} would start again: {reason}. Ask again.")
+def _undecided(name: str, reason: str) -> DryRunResult:
+    return DryRunResult(
+        objection=f"Cannot tell whether {name} would start again: {reason}. Ask again."
+    )

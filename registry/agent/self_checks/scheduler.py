@@ -17,7 +17,12 @@ from registry.agent.gossip.pools import Pools
 from registry.agent.process.listen_sockets import server_ports
 from registry.agent.self_checks.core import core_checks
 from registry.agent.self_checks.declaration import RunCheck
-from registry.agent.self_checks.dry_run_start import TRIAL_ANSWER_S, Trial, run_trial, trial_call
+from registry.agent.self_checks.dry_run_start import (
+    DRY_RUN_ANSWER_S,
+    DryRunResult,
+    dry_run_call,
+    dry_run_start,
+)
 from registry.agent.self_checks.settings import differences, plugin_settings, shared_settings
 from registry.agent.upgrades import open_upgrade
 from registry.calls.base import Call, encode
@@ -76,30 +81,30 @@ class SelfChecks:
     async def own(self, call: OwnFindingsCall) -> OwnFindings:
         return await self._flights.join("own", self._run_checks)
 
-    async def trial(self, request: bytes) -> bytes:
-        """Answer `trial_call`, or pass it on to its server. One trial runs at a time."""
+    async def dry_run(self, request: bytes) -> bytes:
+        """Answer `dry_run_call`, or pass it on to its server. Dry runs never overlap."""
         node = request.decode(errors="replace").lower()
         agent = self._agent()
         if node in (self._server.driver.server_id, agent.node_name.lower()):
             if agent.process.arguments is None or agent.config.dev_mode:
-                return encode(Trial())
+                return encode(DryRunResult())
             held = list(server_ports(agent.config))
             level = self._server.machine.cluster_level
             plugins = agent.plugins.running_names()
             arguments = agent.process.arguments
             formats = file_formats(agent.plugins)
-            work = partial(run_trial, agent.node_name, arguments, held, level, plugins, formats)
+            work = partial(dry_run_start, agent.node_name, arguments, held, level, plugins, formats)
             return encode(await self._flights.queued("trial", work))
         names = self._server.members.server_names()
         for peer in self._server.driver.configuration.servers:
             if node in (peer.id, names.get(peer.id, peer.id).lower()):
                 return await self._server.peers.ask(
                     peer.id,
-                    trial_call(peer.id),
-                    limit_s=TRIAL_ANSWER_S,
+                    dry_run_call(peer.id),
+                    limit_s=DRY_RUN_ANSWER_S,
                     token=agent.acl.server_token,
                 )
-        return encode(Trial())
+        return encode(DryRunResult())
 
     async def set_gauges(self) -> None:
         found = (await self.of_all(AllFindingsCall())).found

@@ -56,7 +56,7 @@ class ServerGauges:
         metrics.gauge("session_ttl.active", len(server.sessions.timers) if driver.is_leader else 0)
         log = log_status(driver)
         # Also set the gauges after a migration back to Raft, or `in_use` would stay at 1.
-        if log.is_on_engine or driver.configuration.era.number:
+        if log.is_on_engine or driver.configuration.log_generation.number:
             metrics.gauge("log_engine.in_use", float(log.is_on_engine))
             metrics.gauge("log_engine.available", float(log.available))
             metrics.gauge("log_engine.serving", float(log.serving))

@@ -4,7 +4,7 @@ Asking a server for each DNS question would overload the servers, and fail in an
 reads a query once for each token, and from then on receives only the changes.
 
     view = views.find(query, token) or await views.open(query, token)
-    view.result, view.use(view.result, demand)
+    view.result, view.use(view.result, freshness)
 
 `view` has the contract. `local` implements it on a server, and `remote` on a client agent.
 `freshness` has the rule for whether a kept result may answer, and `renderings` keeps what front

@@ -20,28 +20,32 @@ _MODES_MET: Final = {
 }
 
 
-class Demand(msgspec.Struct, frozen=True, gc=False):
+class RequiredFreshness(msgspec.Struct, frozen=True, gc=False):
     """The weakest consistency mode and the highest age that a read accepts."""
 
     mode: ReadMode = "stale"
     age_s_max: float = math.inf
 
     @classmethod
-    def of(cls, options: ReadOptions, *, is_cached: bool = False) -> Demand:
-        """Return a read's demand. As in Consul, a cached default read counts as a stale read."""
+    def of(cls, options: ReadOptions, *, is_cached: bool = False) -> RequiredFreshness:
+        """Return what a read requires. As in Consul, a cached default read is a stale read."""
         mode = "stale" if is_cached and options.mode == "default" else options.mode
         return cls(mode, math.inf if options.max_stale_ms is None else options.max_stale_ms / 1000)
 
 
-ANY_AGE: Final = Demand()
-#: Accepts only results of age 0. In an outage, no result meets this demand.
-CURRENT: Final = Demand(age_s_max=0)
+ANY_AGE: Final = RequiredFreshness()
+#: Accepts only results of age 0. In an outage, no result is that fresh.
+CURRENT: Final = RequiredFreshness(age_s_max=0)
 
 
 def may_answer(
-    demand: Demand, mode: ReadMode, age_s: float, has_permissions: bool, trusted_s: float = math.inf
+    freshness: RequiredFreshness,
+    mode: ReadMode,
+    age_s: float,
+    has_permissions: bool,
+    trusted_s: float = math.inf,
 ) -> bool:
-    """Whether a cached result is fresh and consistent enough for a read with this `demand`.
+    """Whether a cached result is fresh and consistent enough for a read with this `freshness`.
 
     The caller must already have dropped results that it knows to be outdated. `mode` is the
     consistency that the result has now: "default" with the leader's lease, "consistent" after a
@@ -51,7 +55,7 @@ def may_answer(
     """
     return (
         has_permissions
-        and demand.mode in _MODES_MET[mode]
-        and age_s <= demand.age_s_max
+        and freshness.mode in _MODES_MET[mode]
+        and age_s <= freshness.age_s_max
         and age_s <= trusted_s
     )

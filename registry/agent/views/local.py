@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from registry.agent.protocols import Backend
 from registry.agent.views.cache import CachedView, ViewCache
-from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
+from registry.agent.views.freshness import ANY_AGE, RequiredFreshness, may_answer
 from registry.agent.views.restart_age import RestartAge
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
@@ -54,14 +54,14 @@ class LocalView(CachedView):
         return (contact_ms >= NEVER_MS and self._views.restart_age_s()) or contact_ms / 1000
 
     @override
-    def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
+    def use(self, result: ReadResult, freshness: RequiredFreshness = ANY_AGE) -> bool:
         server = self._views.server
         if result is not self.result or self.permissions is None:
             return False
         self._views.table.use(self.key, time.monotonic())
         has_permissions = server.permissions_of(self.token) is self.permissions
         is_serving = server.reads.may_answer(_STALE) or bool(self._views.restart_age_s())
-        return is_serving and may_answer(demand, "stale", self.age_s, has_permissions)
+        return is_serving and may_answer(freshness, "stale", self.age_s, has_permissions)
 
     def outdate(self) -> None:
         if self.permissions is not None:

@@ -26,7 +26,7 @@ from typing import Final, override
 from registry.agent.client_backend import ClientBackend
 from registry.agent.views.cache import CachedView, ViewCache
 from registry.agent.views.draft import Draft
-from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
+from registry.agent.views.freshness import ANY_AGE, RequiredFreshness, may_answer
 from registry.agent.views.subscription import Subscription
 from registry.agent.views.table import ViewKey
 from registry.agent.views.view import AGE_S_MIN, View
@@ -107,7 +107,7 @@ class RemoteView(CachedView):
         return min(since_s, self._views.silence_s()) if self.is_confirmed else since_s
 
     @override
-    def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
+    def use(self, result: ReadResult, freshness: RequiredFreshness = ANY_AGE) -> bool:
         if result is not self.result or self.is_dropped or (terms := self.terms) is None:
             return False
         if terms.expires_ms and self._left_s() <= 0:
@@ -115,7 +115,7 @@ class RemoteView(CachedView):
             return False
         self._views.table.use(self.key, time.monotonic())
         trusted_s = self._views.ages_s_max[terms.has_roles]
-        return may_answer(demand, "stale", self.age_s, True, trusted_s)
+        return may_answer(freshness, "stale", self.age_s, True, trusted_s)
 
     def _left_s(self) -> float:
         """The time until the token expires."""

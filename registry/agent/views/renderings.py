@@ -10,7 +10,7 @@ from weakref import ref
 
 import msgspec
 
-from registry.agent.views.freshness import CURRENT, Demand
+from registry.agent.views.freshness import CURRENT, RequiredFreshness
 from registry.agent.views.view import View
 from registry.runtime.single_flight import SingleFlight
 from registry.state.topics import Topic, TopicIndex
@@ -25,17 +25,19 @@ class Source(Protocol):
 
 
 class FromView:
-    """A `Source` that is valid while a view has the same result and meets `demand`."""
+    """A `Source` that is valid while a view has the same result and meets `freshness`."""
 
-    __slots__ = ("_demand", "_result", "_shown_s", "_view", "last_contact_ms", "token")
+    __slots__ = ("_freshness", "_result", "_shown_s", "_view", "last_contact_ms", "token")
 
-    def __init__(self, view: View, demand: Demand, shown_s: int | None = None) -> None:
+    def __init__(
+        self, view: View, freshness: RequiredFreshness, shown_s: int | None = None
+    ) -> None:
         """`shown_s` is the age that the rendering shows, if any. Another age invalidates it."""
         # Weak references, so that a rendering does not keep an evicted view or an old result in
         # memory.
         self._view = ref(view)
         self._result = ref(view.result)
-        self._demand = demand
+        self._freshness = freshness
         self._shown_s = shown_s
         self.token = view.token
         #: The age of the result at the last use.
@@ -51,7 +53,7 @@ class FromView:
             return not self._shown_s
         self.last_contact_ms = int(view.age_s * 1000)
         is_true = self._shown_s in (None, self.last_contact_ms // 1000)
-        return is_true and view.use(result, self._demand)
+        return is_true and view.use(result, self._freshness)
 
 
 class Entry[K: Hashable, V](msgspec.Struct, eq=False, gc=False):

@@ -69,6 +69,6 @@ class RestartAge:
         if machine.applied_index + len(entries) < self._consensus.last_index:
             return True
         with closing(machine.snapshot()) as snapshot:
-            trial = partial(machine.topics_of, entries, snapshot)
-            topics = await in_background(trial, is_urgent=True)
+            dry_run = partial(machine.topics_of, entries, snapshot)
+            topics = await in_background(dry_run, is_urgent=True)
         return PERMISSIONS_TOPIC in topics or ALL in topics

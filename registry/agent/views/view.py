@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from registry.agent.protocols import Backend
-from registry.agent.views.freshness import ANY_AGE, Demand, may_answer
+from registry.agent.views.freshness import ANY_AGE, RequiredFreshness, may_answer
 from registry.agent.views.own_changes import OwnChanges
 from registry.enums import ReadMode
 from registry.runtime.background import in_background
@@ -69,16 +69,16 @@ class View[T = Any]:
         age_s = int(self.age_s)
         return replace(self.result, known_leader=not age_s, last_contact_ms=age_s * 1000, mode=mode)
 
-    def meets(self, demand: Demand) -> bool:
-        """Whether the view is fresh enough for `demand`. Use it right after `open`, because it does
+    def meets(self, freshness: RequiredFreshness) -> bool:
+        """Whether the view has the required `freshness`. Use it right after `open`, because it does
         not check the token's permissions again.
         """
-        return may_answer(demand, "stale", self.age_s, True)
+        return may_answer(freshness, "stale", self.age_s, True)
 
-    def use(self, result: ReadResult, demand: Demand = ANY_AGE) -> bool:
+    def use(self, result: ReadResult, freshness: RequiredFreshness = ANY_AGE) -> bool:
         """Whether `result`, taken from this view earlier, may still be served. Marks the view used.
 
-        False if the view has a newer result by now, is not cached, or does not meet `demand`.
+        False if the view has a newer result by now, is not cached, or does not meet `freshness`.
         """
         return False
 

@@ -7,7 +7,7 @@ from registry.app.validation import installed_schema, validate_paths
 from registry.cli.command import FORMAT, CommandError, Invocation, command
 from registry.cli.findings_report import json_report, print_report
 from registry.cli.output import print_json
-from registry.config.validation_report import Verdict, warning_lines
+from registry.config.validation_report import KeyStatus, warning_lines
 from registry.errors import ConfigError
 from registry.values.text.goflags import Flag, switch
 
@@ -46,7 +46,7 @@ def validate(call: Invocation) -> int:
         findings, errors = validate_paths(call.arguments, call["config-format"], call["plugin-dir"])
     except ConfigError as error:
         raise CommandError("-config-format must be either 'hcl' or 'json") from error
-    has_failures = any(each.verdict is Verdict.FAILS for each in findings)
+    has_failures = any(each.verdict is KeyStatus.FAILS for each in findings)
     if call["strict"] and not errors.found:
         errors.found += map(ConfigError, warning_lines(findings))
     if call.wants_json:

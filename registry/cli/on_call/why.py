@@ -31,7 +31,7 @@ from registry.values.steering import is_drain_id
 from registry.values.text.goflags import Flag
 
 
-class Verdict(Fact, frozen=True):
+class Inclusion(Fact, frozen=True):
     """Whether an instance appears in answers. `reasons` say why not, or give caveats."""
 
     included: bool
@@ -45,8 +45,8 @@ class Explanation(Fact, frozen=True):
     """Whether DNS and a health query return an instance. `dns` is None if DNS is not served."""
 
     instance: InstanceState
-    dns: Verdict | None = msgspec.field(name="DNS")
-    query: Verdict
+    dns: Inclusion | None = msgspec.field(name="DNS")
+    query: Inclusion
 
     @property
     def is_returned(self) -> bool:
@@ -184,7 +184,7 @@ def _rows(
 ) -> list[Explanation]:
     """Return an explanation for each instance, those left out of the answers first."""
     verdicts = {
-        (each.node, each.service_id): Verdict(each.included, each.reasons)
+        (each.node, each.service_id): Inclusion(each.included, each.reasons)
         for each in (dns.instances if dns else ())
     }
     rows = []
@@ -195,7 +195,7 @@ def _rows(
     return sorted(rows, key=lambda each: (each.is_returned, each.query.included))
 
 
-def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
+def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Inclusion:
     reasons = []
     fails_open = entry.get("FailOpen")
     statuses = {each.check_id: each.status for each in instance.checks}
@@ -208,8 +208,8 @@ def _query_verdict(entry: Any, instance: InstanceState, tag: str) -> Verdict:
     if tag and tag.lower() not in map(str.lower, entry["Service"]["Tags"] or ()):
         reasons.append(f'it lacks the tag "{tag}"')
     if reasons:
-        return Verdict(False, reasons)
-    return Verdict(True, ["the service fails open"] if fails_open else [])
+        return Inclusion(False, reasons)
+    return Inclusion(True, ["the service fails open"] if fails_open else [])
 
 
 def _print(

@@ -55,8 +55,8 @@ from registry.features.dns.rules import Rules
 from registry.membership.addresses import format_address
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.pacing.input_slices import InputTurns
-from registry.runtime.shares import Budget, Urgency, current_caller
+from registry.runtime.pacing.input_slices import InputSlices
+from registry.runtime.shares import Budget, Priority, current_caller
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices
@@ -130,7 +130,7 @@ class Answerer:
         self._recursing = Budget(RECURSING_MAX, "questions to recursors")
         self._forwarding = SingleFlight()
         #: For work that can be long: answers over TCP, and lookups with many steps.
-        self.turns = InputTurns()
+        self.input_slices = InputSlices()
         agent.metrics.declare(["dns.stale_queries"])
         agent.metrics.declare((), ["dns.domain_query", "dns.ptr_query"], node=agent.node_name)
         self.configure(agent)
@@ -204,10 +204,10 @@ class Answerer:
         started = time.perf_counter_ns()
         rules = self.rules
         try:
-            lane = running_lanes()[Urgency.USUAL]
+            lane = running_lanes()[Priority.NORMAL]
             flow = (current_caller.get(), "dns")
             with lane.counting(flow):
-                await lane.take_turn(flow)
+                await lane.wait_for_slice(flow)
                 answer = await self._resolve(request, rules)
         except WaitedTooLong:  # the queue has logged this already
             answer = encode_error(request, Rcode.SERVFAIL, rules)
@@ -258,7 +258,11 @@ class Answerer:
                 source = _LimitedUses(source, len(reply.answers))
             replies.put(key, (reply, first), source, size)
         encode = partial(self._encode, request, reply, rules)
-        return await self.turns.run(current_caller.get(), encode) if request.over_tcp else encode()
+        return (
+            await self.input_slices.run(current_caller.get(), encode)
+            if request.over_tcp
+            else encode()
+        )
 
     async def _forward(self, request: DnsRequest, rules: Rules, reads: list[Found]) -> bytes:
         """Answer a question about a name outside our domains, normally by asking the recursors."""
@@ -318,7 +322,7 @@ class Answerer:
                     continue
                 if request.over_tcp or count > _SHORT_STEPS_MAX:
                     resume = partial(self._resume, request, steps, result)
-                    step = await self.turns.run(current_caller.get(), resume)
+                    step = await self.input_slices.run(current_caller.get(), resume)
                 else:
                     step = self._resume(request, steps, result)
             return step

@@ -201,7 +201,7 @@ class DnsServer:
         async with asyncio.timeout(IDLE_S):
             size = int.from_bytes(await reader.readexactly(2))
             packet = await reader.readexactly(size)
-        answer = await self._answerer.turns.run(
+        answer = await self._answerer.input_slices.run(
             current_caller.get(), lambda: self._answerer.answer(packet, client, over_tcp=True)
         )
         if isinstance(answer, DnsRequest):

@@ -76,8 +76,8 @@ class ExternalChecks:
             self._leadership = None
 
     def _current(self) -> _Leadership:
-        if self._server.consensus.is_leader and (rival := self._server.rival()):
-            raise TwoLeaders(rival)  # after `NotLeader`, the caller would wait for a leader
+        if self._server.consensus.is_leader and (other_leader := self._server.other_leader()):
+            raise TwoLeaders(other_leader)  # after `NotLeader`, the caller would wait for a leader
         if self._leadership is None:
             raise NotLeader(self._server.consensus.leader_id)
         return self._leadership

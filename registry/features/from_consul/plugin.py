@@ -10,7 +10,7 @@ from registry.agent.consul_import import ConsulImport, import_hook
 from registry.agent.extensions import AgentExtension, agent_hook
 from registry.config.data_dir import awaits_move, has_consul_run, own_directory
 from registry.config.loader import LoadedConfig
-from registry.config.validation_report import Finding
+from registry.config.validation_report import KeyReport
 from registry.config.values import AgentConfig
 from registry.errors import StorageError
 from registry.hooks import CheckType, LoginType
@@ -110,7 +110,7 @@ class _Import(ConsulImport):
         import_directory(source, own, loaded, types)
 
     @override
-    def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
+    def preview(self, loaded: LoadedConfig, plugins: Plugins) -> list[KeyReport]:
         findings = []
         config = loaded.config
         is_of_consul = config.data_dir and own_directory(config.data_dir) != Path(config.data_dir)

@@ -93,7 +93,7 @@ from registry.http.schemas.catalog_objects import (
     service_object,
 )
 from registry.http.schemas.objects import derived_from
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 from registry.state.base import ReadOptions, ReadResult, Refused
 from registry.values.catalog import InstanceHealth
 from registry.values.fields.decoder import ObjectKind
@@ -265,7 +265,7 @@ async def _definition_error(request: ApiRequest, query: PreparedQuery) -> str | 
         # Only the datacenter's servers know the current permissions. A client agent caches them.
         if (caller := request.caller).is_home and caller.agent.config.server:
             validate_query_write(await caller.permissions(), query)
-        await take_turn(size, may_refuse=True)
+        await wait_for_slice(size, may_refuse=True)
     return query_error(query)
 
 

@@ -246,7 +246,7 @@ def _loses_last_failing_open(reader: Reader, matcher: Matcher, name: str) -> boo
     return bool(kept) and all(map(matcher.drains, kept))
 
 
-class Obstacle(msgspec.Struct, frozen=True):
+class Blocker(msgspec.Struct, frozen=True):
     """A reason why an instance stays out of service: a drain, or maintenance mode."""
 
     kind: Literal["drain", "maintenance"]
@@ -259,7 +259,7 @@ class UndrainOutcome(msgspec.Struct, frozen=True):
     instances: int
     #: How many of the instances stay out of service, and the first few reasons.
     still_out: int
-    obstacles: tuple[Obstacle, ...]
+    obstacles: tuple[Blocker, ...]
 
 
 class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_only=True):
@@ -285,19 +285,19 @@ class EndDrain(TargetCommand[UndrainOutcome], tag="drain-end", frozen=True, kw_o
             storage.delete_drain(tx, old.target)
             _announce(tx, "drain", "undrained", old.target, self.reason)
         matcher = Matcher(tx)
-        found = [list(_obstacles(tx, matcher, it)) for it in _adjust(tx, matcher, self.target)]
+        found = [list(_blockers(tx, matcher, it)) for it in _adjust(tx, matcher, self.target)]
         distinct = tuple(dict.fromkeys(each for of_instance in found for each in of_instance))
         still_out = sum(map(bool, found))
         return UndrainOutcome(old is not None, len(found), still_out, distinct[:_NAMED_MAX])
 
 
-def _obstacles(reader: Reader, matcher: Matcher, service: Service) -> Iterator[Obstacle]:
+def _blockers(reader: Reader, matcher: Matcher, service: Service) -> Iterator[Blocker]:
     for drain in matcher.drains(service):
-        yield Obstacle("drain", drain.target, drain.reason or drain.label)
+        yield Blocker("drain", drain.target, drain.reason or drain.label)
     for check in (*node_level_checks(reader, service.node), *checks_of_instance(reader, service)):
         if check.status == CRITICAL and is_maintenance_id(check.check_id) and not is_drain(check):
             target = Target(check.service_name, check.service_id, service.node)
-            yield Obstacle("maintenance", target, check.notes)
+            yield Blocker("maintenance", target, check.notes)
 
 
 class ExpireDrain(Command[None], tag="drain-expire", frozen=True, kw_only=True):

@@ -20,7 +20,7 @@ import msgspec
 
 from registry.agent.facade import AgentFacade
 from registry.agent.telemetry.metrics import Metrics
-from registry.agent.views.freshness import Demand
+from registry.agent.views.freshness import RequiredFreshness
 from registry.agent.views.renderings import FromView
 from registry.agent.views.view import View
 from registry.errors import NotLeader
@@ -111,8 +111,8 @@ class ResponseCache:
         if (cached := self.find(key)) is not None:
             return cached.response
         result = view.result_now(request.options.mode)
-        demand = Demand.of(request.options, is_cached=True)
-        source = FromView(view, demand, result.last_contact_ms // 1000)
+        freshness = RequiredFreshness.of(request.options, is_cached=True)
+        source = FromView(view, freshness, result.last_contact_ms // 1000)
         # Share the encoding by content, not by token: the clients that watch a service have many
         # different tokens, but most of them see the same rows.
         path, parameters, _, gzip = key
@@ -190,7 +190,7 @@ class ResponseCache:
         contact_ms = result.last_contact_ms
         source = FromState(
             validator,
-            Demand.of(options),
+            RequiredFreshness.of(options),
             read.request.token,
             ref(permissions),
             index,

@@ -5,7 +5,7 @@ from weakref import ref
 
 import msgspec
 
-from registry.agent.views.freshness import Demand, may_answer
+from registry.agent.views.freshness import RequiredFreshness, may_answer
 from registry.http.api import LAST_CONTACT, ApiResponse, HeaderName
 from registry.server.reads.cache_validator import CacheValidator
 from registry.state.base import ReadOptions
@@ -24,7 +24,7 @@ class FromState(msgspec.Struct, gc=False):
     """
 
     validator: CacheValidator
-    demand: Demand
+    freshness: RequiredFreshness
     token: str
     #: See `CacheValidator.permissions_of`. The reference is weak, because the permissions of a
     #: deleted token are several times as large as a response, and the cache does not count them.
@@ -42,14 +42,14 @@ class FromState(msgspec.Struct, gc=False):
         """
         validator = self.validator
         index = self.applied_index
-        proof = _STALE if self.demand.mode == "stale" else _WITH_LEASE
+        proof = _STALE if self.freshness.mode == "stale" else _WITH_LEASE
         contact_ms = validator.last_contact_ms(proof)
         if contact_ms is None or not (index is None or index == validator.machine.applied_index):
             return False
         mode = "consistent" if has_quorum else proof.mode
         current = validator.permissions_of(self.token)
         has_permissions = current is not None and current is self.permissions()
-        if not may_answer(self.demand, mode, contact_ms / 1000, has_permissions):
+        if not may_answer(self.freshness, mode, contact_ms / 1000, has_permissions):
             return False
         if contact_ms != self.contact_ms:
             new = _CONTACT, b"%d" % contact_ms

@@ -20,11 +20,11 @@ from registry.runtime.fair_queue import Flow, Ticket
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.admission import Lane, Lanes
 from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
-from registry.runtime.shares import VITAL_BYTES_MAX, CallerPath, Urgency
+from registry.runtime.shares import HIGH_PRIORITY_BYTES_MAX, FlowKey, Priority
 
 #: Path prefixes that get priority under load, because losing such a request would end a session, an
 #: instance or the agent itself.
-VITAL: Final = (
+HIGH_PRIORITY_PATHS: Final = (
     "/v1/status/",
     "/v1/session/renew/",
     "/v1/lease/renew",
@@ -39,7 +39,9 @@ REFUSED_AT_ONCE_MAX: Final = 64
 #: request, we assume that it still wants the response.
 HALF_CLOSE_S: Final = 0.1
 
-_VITAL_REQUEST: Final = re.compile(rb"[A-Z]++ (?:%b)" % "|".join(VITAL).encode())
+_HIGH_PRIORITY_REQUEST: Final = re.compile(
+    rb"[A-Z]++ (?:%b)" % "|".join(HIGH_PRIORITY_PATHS).encode()
+)
 _BLOCKS: Final = re.compile(rb"(?:^|&)(?:index=[1-9]|hash=\w|wait=\d)")
 _SETS_APART: Final = re.compile(rb"(?:^|&)((?:token|dc)=[^&]*|stale|cached)")
 
@@ -95,7 +97,8 @@ class Admission:
         self.is_established = False
         self._has_spoken = self._is_counted = False
         self._over_limit = 0
-        #: Whether the first request is `VITAL`, and so skips the connection limit and the pacing.
+        #: Whether the first request is `HIGH_PRIORITY_PATHS`, and so skips the connection limit and
+        #: the pacing.
         self._is_probe = False
         self._entered: tuple[Lane, Flow] | None = None
         self._ticket: Ticket | None = None  # the request's place in a queue; kept until `leave`
@@ -111,12 +114,12 @@ class Admission:
             self._has_spoken = True
             if b"\r\n\r\n" in packet:
                 self._count()  # the head is complete, so the connection must not look idle
-                if is_first and _VITAL_REQUEST.match(packet):
+                if is_first and _HIGH_PRIORITY_REQUEST.match(packet):
                     self._is_probe = True
                     step()
                     return
         if len(self._bursts.waiting) > WAITING_MAX:
-            self._lanes[Urgency.USUAL].yield_to_input()
+            self._lanes[Priority.NORMAL].yield_to_input()
         self._bursts.run(step)
 
     def establish(self) -> str:
@@ -141,8 +144,8 @@ class Admission:
         Call `leave` when the request ends. `pattern` is the path pattern of the endpoint, or "" for
         the route of a plugin.
         """
-        urgency = urgency_of(method, pattern, query, body_bytes)
-        lane = self._lanes[urgency]
+        priority = priority_of(method, pattern, query, body_bytes)
+        lane = self._lanes[priority]
         flow = flow_of(self._accepted.caller, method, pattern, query, headers)
         # Refuse at once if this kind of request (the flow) is being shed. Plugin routes are exempt:
         # they all share one flow, so one busy route would shut out the others.
@@ -151,7 +154,7 @@ class Admission:
         self._entered = lane, flow
         self._ticket = lane.enter(flow, self._decide, self._refuse)
         self.allow_half_close()
-        self.is_blocking = urgency is Urgency.BLOCKING
+        self.is_blocking = priority is Priority.BLOCKING
         if self._bursts.has_ended:
             self.start_now()
         elif self._ticket is None:
@@ -214,16 +217,16 @@ class Admission:
             self._limit.leave(self._accepted.peer[0])
 
 
-def urgency_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Urgency:
-    if pattern.startswith(VITAL) and body_bytes <= VITAL_BYTES_MAX:
-        return Urgency.VITAL
+def priority_of(method: str, pattern: str, query: bytes, body_bytes: float) -> Priority:
+    if pattern.startswith(HIGH_PRIORITY_PATHS) and body_bytes <= HIGH_PRIORITY_BYTES_MAX:
+        return Priority.HIGH
     if method == "GET" and (pattern == "/v1/stream" or (query and _BLOCKS.search(query))):
-        return Urgency.BLOCKING
-    return Urgency.USUAL
+        return Priority.BLOCKING
+    return Priority.NORMAL
 
 
 def flow_of(
-    caller: CallerPath, method: str, pattern: str, query: bytes, headers: Mapping[str, str]
+    caller: FlowKey, method: str, pattern: str, query: bytes, headers: Mapping[str, str]
 ) -> Flow:
     """Return the key that groups similar requests for fair queueing.
 

@@ -16,7 +16,7 @@ from registry.http.connections.admission import Admission
 from registry.http.connections.heads import NOSNIFF
 from registry.http.connections.output import TLS_SLICE_BYTES, Output
 from registry.http.dispatch.asgi import EXTENSION
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 from registry.values.sizes import limits
 
 logger = logging.getLogger("registry.http")
@@ -68,7 +68,7 @@ class Exchange(msgspec.Struct, eq=False):
         try:
             if self.url_bytes > SHORT_URL_BYTES:
                 self.admission.allow_half_close()
-                await take_turn(self.url_bytes)
+                await wait_for_slice(self.url_bytes)
             scope["path"] = decode_path(scope["raw_path"])
             await app(scope, self._receive, self._send)
         except Exception:

@@ -12,12 +12,17 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from registry.http.connections.admission import VITAL, ConnectionLimit, flow_of, urgency_of
+from registry.http.connections.admission import (
+    HIGH_PRIORITY_PATHS,
+    ConnectionLimit,
+    flow_of,
+    priority_of,
+)
 from registry.http.connections.heads import closing_response, last_response
 from registry.http.dispatch.pipeline import RequestPipeline
 from registry.runtime.fair_queue import Flow
-from registry.runtime.listener import Verdict
-from registry.runtime.shares import CallerPath, Urgency
+from registry.runtime.listener import AcceptDecision
+from registry.runtime.shares import FlowKey, Priority
 
 _HEAD_BYTES_MAX: Final = 4 << 10
 
@@ -27,8 +32,8 @@ _HEADER: Final = re.compile(
     re.ASCII,
 )
 
-_VITAL: Final = "|".join(VITAL).encode()
-_AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _VITAL)
+_HIGH_PRIORITY: Final = "|".join(HIGH_PRIORITY_PATHS).encode()
+_AREA: Final = re.compile(rb"[A-Z]++ (?!%b|/v1/stream)/v1/\w++" % _HIGH_PRIORITY)
 
 _encoded = lru_cache(maxsize=1)(closing_response)
 
@@ -36,35 +41,35 @@ _encoded = lru_cache(maxsize=1)(closing_response)
 def area_of(packet: bytes) -> bytes | None:
     """Return the method and the start of the path, such as `PUT /v1/kv`, to group connections.
 
-    Return None if the request may have priority (`VITAL`) or may be a blocking read.
+    Return None if the request may have priority (`HIGH_PRIORITY_PATHS`) or may be a blocking read.
     """
     area = _AREA.match(packet)
     return area[0] if area and packet.find(b"index=") < 0 and packet.find(b"hash=") < 0 else None
 
 
 def verdict_of(
-    pipeline: RequestPipeline, limit: ConnectionLimit, caller: CallerPath, packet: bytes
-) -> Verdict | None:
+    pipeline: RequestPipeline, limit: ConnectionLimit, caller: FlowKey, packet: bytes
+) -> AcceptDecision | None:
     """Decide from its first packet what a busy agent does with a new connection.
 
     Return None to serve it at once. Otherwise return `(flow, refusal)`: the queue in which it waits
     (None to refuse it now), and the response to send if it is refused.
     """
     kind = _classify(pipeline, caller, packet)
-    if kind is None or kind[0] is Urgency.VITAL:
+    if kind is None or kind[0] is Priority.HIGH:
         return None
-    urgency, flow = kind
+    priority, flow = kind
     if 0 < limit.maximum <= (count := limit.counts[caller[-1]]):
         return None, last_response(429, limit.refusal(count + 1))
-    if urgency is Urgency.BLOCKING:
+    if priority is Priority.BLOCKING:
         return None
     refusal = pipeline.waited_too_long
     return flow, _encoded(refusal.status, refusal.head, refusal.body)
 
 
 def _classify(
-    pipeline: RequestPipeline, caller: CallerPath, packet: bytes
-) -> tuple[Urgency, Flow] | None:
+    pipeline: RequestPipeline, caller: FlowKey, packet: bytes
+) -> tuple[Priority, Flow] | None:
     """Return the priority and the queueing key of the request in `packet`.
 
     Return None unless the packet holds exactly one complete request for a core endpoint.
@@ -82,6 +87,6 @@ def _classify(
         return None
     pattern = match.endpoint.pattern
     return (
-        urgency_of(method, pattern, query, body_bytes),
+        priority_of(method, pattern, query, body_bytes),
         flow_of(caller, method, pattern, query, headers),
     )

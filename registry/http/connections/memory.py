@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from registry.http.api import ApiResponse
-from registry.runtime.shares import Budget, CallerPath, Claim
+from registry.runtime.shares import Budget, Claim, FlowKey
 
 #: Total memory of all requests, from their first byte until they are answered.
 REQUEST_BYTES_MAX: Final = 128 << 20
@@ -53,7 +53,7 @@ class ConnectionMemory:
     When a budget is exceeded, it may call a `drop` callback, which must free that memory.
     """
 
-    def __init__(self, shared: ClientMemory, caller: CallerPath) -> None:
+    def __init__(self, shared: ClientMemory, caller: FlowKey) -> None:
         self._shared = shared
         self._caller = caller
         self.requests: Claim | None = None

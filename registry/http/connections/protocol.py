@@ -32,7 +32,7 @@ from registry.http.connections.memory import (
 from registry.http.connections.output import Output
 from registry.http.dispatch.asgi import ON_LOOPBACK
 from registry.runtime.listener import Accepted
-from registry.runtime.pacing.step_queue import call_in_turn
+from registry.runtime.pacing.step_queue import call_in_slice
 from registry.runtime.shares import current_caller
 from registry.values.sizes import limits
 
@@ -41,7 +41,7 @@ from registry.values.sizes import limits
 PIPELINED_MAX = 64
 UNREAD_BYTES_MAX = 512 * 1024
 
-#: More lines take over a millisecond to parse, so the rest of the input waits for another turn.
+#: More lines take over a millisecond to parse, so the rest of the input waits for a time slice.
 _LINES_MAX = 1024
 
 #: How long to discard further input of a rejected client, in seconds.
@@ -86,7 +86,7 @@ class LimitedProtocol(HttpToolsProtocol):
         self._context.run(current_caller.set, accepted.caller)
         self._context.run(count_objects.set, self._count_objects)
         self._unparsed = Unparsed()
-        self._awaits_turn = False  # whether a call of `_parse` is queued
+        self._awaits_slice = False  # whether a call of `_parse` is queued
         self._is_parsing = False  # whether the parser is inside a request
         self._has_backlog = False  # whether `_parse` has left input for later
         self._is_reading = True
@@ -124,10 +124,10 @@ class LimitedProtocol(HttpToolsProtocol):
         if self._final_bytes is not None:
             return
         self._unparsed.extend(data)
-        if not self._awaits_turn:
-            self._awaits_turn = True
+        if not self._awaits_slice:
+            self._awaits_slice = True
             self.admission.pace(self._parse, bytes(data))
-        if self._awaits_turn:
+        if self._awaits_slice:
             self._apply_limits()
 
     @override
@@ -159,8 +159,8 @@ class LimitedProtocol(HttpToolsProtocol):
     # Input
 
     def _parse(self) -> None:
-        """Parse input until the queue is full, or until this connection's turn is over."""
-        self._awaits_turn = False
+        """Parse input until the queue is full, or until this connection's time slice is over."""
+        self._awaits_slice = False
         if self.transport.is_closing():
             return
         was_idle = not self._queue
@@ -181,8 +181,8 @@ class LimitedProtocol(HttpToolsProtocol):
         if was_idle:
             self._start()
         if self._has_backlog and lines > _LINES_MAX:
-            self._awaits_turn = True
-            call_in_turn(len(self._unparsed), self._parse)
+            self._awaits_slice = True
+            call_in_slice(len(self._unparsed), self._parse)
 
     def _feed(self, piece: bytes | bytearray) -> None:
         self._head_bytes += len(piece)
@@ -375,7 +375,7 @@ class LimitedProtocol(HttpToolsProtocol):
         elif self.deadline_s and not self._is_reading and len(self._queue) > 1:
             # Extend the deadline: the client is waiting for our earlier responses.
             self.deadline_s = now_s + self._deadlines.body_s
-        elif 0 < self.deadline_s < now_s and (self._has_backlog or not self._awaits_turn):
+        elif 0 < self.deadline_s < now_s and (self._has_backlog or not self._awaits_slice):
             self.transport.close()
 
     def _reject(self, status: int, text: str) -> None:

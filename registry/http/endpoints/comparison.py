@@ -10,7 +10,7 @@ from registry.http.operations import Parameter
 from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter
 from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall
-from registry.server.digests.results import Comparison, ServerVerdict
+from registry.server.digests.results import Comparison, ServerStatus
 from registry.values.text.times import time_text
 
 routes = Routes()
@@ -45,7 +45,7 @@ def _report(report: ComparisonReport) -> ComparisonObject:
     return ComparisonObject(report.last.index, _time(report.last), servers, running)
 
 
-def _server(server: ServerVerdict) -> ComparedServerObject:
+def _server(server: ServerStatus) -> ComparedServerObject:
     finding = server.finding
     return ComparedServerObject.of(
         server,

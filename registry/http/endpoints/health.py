@@ -18,7 +18,7 @@ from registry.http.reads import (
     valid_filter,
 )
 from registry.http.requests.params import CACHED, FILTER, NEAR, NODE_META, NULL_TAGS, READ, TAG
-from registry.http.responses.long_responses import in_slices, in_turn
+from registry.http.responses.long_responses import in_slices, scheduled
 from registry.http.schemas.catalog_objects import (
     CheckObject,
     InstanceObject,
@@ -180,7 +180,7 @@ async def _preferred(
     async def render(
         result: ReadResult[list[InstanceHealth]],
     ) -> ReadResponse[list[InstanceObject]]:
-        rows = await in_turn(choose, await matching(fits, result.value, instance_object))
+        rows = await scheduled(choose, await matching(fits, result.value, instance_object))
         return await list_response(query, instance_object, None, replace(result, value=rows))
 
     return await respond(request, query, render)

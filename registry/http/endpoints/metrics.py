@@ -21,7 +21,7 @@ from registry.http.operations import (
 )
 from registry.http.subjects import of_paths
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import Urgency, current_caller
+from registry.runtime.shares import Priority, current_caller
 from registry.state.acl.declarations import hides_name
 
 routes = Routes()
@@ -97,7 +97,7 @@ async def _prometheus_response(caller: Caller) -> ApiResponse:
 
 async def _before_rendering() -> None:
     """Wait for a turn, so that concurrent scrapes do not all render the metrics at once."""
-    await running_lanes()[Urgency.USUAL].take_turn((current_caller.get(), "metrics"))
+    await running_lanes()[Priority.NORMAL].wait_for_slice((current_caller.get(), "metrics"))
 
 
 def _process_text() -> str:

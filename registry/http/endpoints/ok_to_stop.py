@@ -3,7 +3,7 @@
 import time
 
 from registry.agent.caller import Caller
-from registry.agent.self_checks.dry_run_start import Trial, ask_for_trial
+from registry.agent.self_checks.dry_run_start import DryRunResult, ask_for_dry_run
 from registry.agent.self_checks.findings_reader import read_findings
 from registry.api_objects.operator import VerdictObject
 from registry.calls.cluster import AutopilotCall, AutopilotReport
@@ -13,7 +13,7 @@ from registry.http.api import ApiRequest, ApiResponse, Routes, json_response
 from registry.http.operations import ErrorResponse, Parameter, SuccessResponse
 from registry.http.requests.params import DATACENTER
 from registry.http.requests.targets import validate_datacenter
-from registry.server.cluster.readiness import Verdict, judge
+from registry.server.cluster.readiness import StopDecision, judge
 from registry.server.peers.members import server_of
 from registry.values.encryption.certificate_expiry import expiry_findings
 from registry.values.findings import FIX_FILES, LOG_ENGINE, RESTART, SERVERS, TLS, UPGRADE, Finding
@@ -51,48 +51,54 @@ async def ok_to_stop(request: ApiRequest) -> ApiResponse:
     validate_datacenter(request)
     members = agent.membership.members() if request.caller.is_home else []
     names = {node.lower(), *(each.name.lower() for each in members if _is_named(each, node))}
-    # The findings and the trial are slow, so they come before the time-sensitive report.
+    # The findings and the dry run are slow, so they come before the time-sensitive report.
     findings = await read_findings(request.caller)
     # A dead server cannot be tried, and may stop.
     is_silent = any(it.check == SERVERS and it.node.lower() in names for it in findings)
     client = next((each for each in members if _is_named(each, node) and not server_of(each)), None)
-    trial = Trial() if is_silent or client else await ask_for_trial(request.caller, node)
-    if trial.has_passed or trial.objection:  # the running server may lack a new plugin
+    dry_run = DryRunResult() if is_silent or client else await ask_for_dry_run(request.caller, node)
+    if dry_run.has_passed or dry_run.objection:  # the running server may lack a new plugin
         findings = [it for it in findings if it.check != RESTART or it.node.lower() not in names]
     try:
         report = await request.caller.ask(AutopilotCall(with_readiness=True))
         if client and client.status is MemberStatus.ALIVE:
-            trial = await _reported_obstacles(request.caller, client)
+            dry_run = await _reported_obstacles(request.caller, client)
     except NoPath:
         raise
     except Unavailable as error:
-        verdict = Verdict(False, (f"The cluster accepts no writes now: {error}",))
+        verdict = StopDecision(False, (f"The cluster accepts no writes now: {error}",))
         try:
             (await request.caller.permissions()).validate("operator", "", "read")
         except Unavailable:
             members = []  # show no names, because no server can check the token
     else:
-        if (found := _verdict(report, findings, members, node, trial)) is None:
+        if (found := _verdict(report, findings, members, node, dry_run)) is None:
             raise (_UNKNOWN if request.caller.is_home else _UNKNOWN_THERE).error(node)
         verdict = found
-    verdict = _with_findings(verdict, trial.objection, findings, members, node)
-    warnings = [*trial.warnings, *verdict.warnings]
+    verdict = _with_findings(verdict, dry_run.objection, findings, members, node)
+    warnings = [*dry_run.warnings, *verdict.warnings]
     body = VerdictObject(OK=verdict.ok, Reasons=list(verdict.reasons), Warnings=warnings)
     return json_response(body, status=200 if verdict.ok else 409)
 
 
-async def _reported_obstacles(caller: Caller, client: Member) -> Trial:
+async def _reported_obstacles(caller: Caller, client: Member) -> DryRunResult:
     """Return what a client agent has reported against its next start. It cannot be tried."""
     records = await caller.ask(StartObstaclesCall(node=client.name))
     if not records:
-        return Trial()
+        return DryRunResult()
     places = ", ".join(dict.fromkeys(each.id for each in records if each.id)) or "its files"
-    return Trial(objection=f"{client.name} would fail to restart, because of {places}. {FIX_FILES}")
+    return DryRunResult(
+        objection=f"{client.name} would fail to restart, because of {places}. {FIX_FILES}"
+    )
 
 
 def _verdict(
-    report: AutopilotReport, findings: list[Finding], members: list[Member], node: str, trial: Trial
-) -> Verdict | None:
+    report: AutopilotReport,
+    findings: list[Finding],
+    members: list[Member],
+    node: str,
+    dry_run: DryRunResult,
+) -> StopDecision | None:
     """Return whether `node` may stop, or None if the node is unknown."""
     member = next((each for each in members if _is_named(each, node)), None)
     node_id = member.tags.get("id") if member else node.lower()
@@ -106,13 +112,13 @@ def _verdict(
         "Whether it would start again was not tested: run `registry validate` on its host, as the "
         "agent's user."
     )
-    return Verdict(True, (no_vote,) if trial.objection else (no_vote, untried))
+    return StopDecision(True, (no_vote,) if dry_run.objection else (no_vote, untried))
 
 
 def _with_findings(
-    verdict: Verdict, objection: str, findings: list[Finding], members: list[Member], node: str
-) -> Verdict:
-    """Add the objection of a trial start and the self-checks' findings to the verdict.
+    verdict: StopDecision, objection: str, findings: list[Finding], members: list[Member], node: str
+) -> StopDecision:
+    """Add the objection of a dry-run start and the self-checks' findings to the verdict.
 
     An invalid certificate forbids the stop: open connections still work, but new ones would fail.
     """
@@ -130,7 +136,7 @@ def _with_findings(
     # The verdict already reports what the first two find, and an upgrade is a usual reason to stop.
     told = (SERVERS, LOG_ENGINE, UPGRADE)
     warnings = [each.text for each in findings if each.check not in told and each not in against]
-    return Verdict(
+    return StopDecision(
         verdict.ok and not reasons,
         (*reasons, *verdict.reasons),
         (*verdict.warnings, *_shortened(warnings)),

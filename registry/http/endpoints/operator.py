@@ -159,9 +159,9 @@ async def migrate(request: ApiRequest) -> MigrationObject:
     except Rejected as error:
         raise HttpError(400, str(error)) from error
     return {
-        "Engine": report.era.engine or "raft",
-        "Name": report.era.name,
-        "Changed": report.era != report.former,
+        "Engine": report.log_generation.engine or "raft",
+        "Name": report.log_generation.name,
+        "Changed": report.log_generation != report.former,
         "FormerEngine": report.former.engine or "raft",
         "FormerName": report.former.name,
         "ServersBehind": report.behind,

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.http.api import ApiRequest
 from registry.http.operations import Body, ErrorResponse
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 from registry.values.sizes import limits
 
 UNDECODABLE: Final = ErrorResponse(400, "Request decode failed: …")
@@ -45,7 +45,7 @@ async def json_bytes(request: ApiRequest) -> bytes:
 
 async def wait_if_large(body: bytes) -> None:
     if len(body) > _SMALL_BYTES or _count_values(body) > _SMALL_VALUES:
-        await take_turn(len(body), may_refuse=True)
+        await wait_for_slice(len(body), may_refuse=True)
 
 
 def _count_values(text: bytes) -> int:

@@ -44,7 +44,7 @@ async def write_long[T](request: ApiRequest, body: bytes, work: Callable[[], Awa
     """
     size = min(len(body), _FIRST_BYTES * min(1 + (len(body) >> 16), 6))
     slots = _LongWrites if request.caller.is_home else _RemoteWrites
-    return await _in_turn(request, slots, size, work)
+    return await _with_slots(request, slots, size, work)
 
 
 async def change_local(
@@ -70,11 +70,11 @@ async def change_local(
             raise
         return True
 
-    if not await _in_turn(request, _LocalChanges, 1, work):
+    if not await _with_slots(request, _LocalChanges, 1, work):
         await agent.sync.flush(*checks)
 
 
-def _in_turn[T](
+def _with_slots[T](
     request: ApiRequest, slots: type[Slots], size: int, work: Callable[[], Awaitable[T]]
 ) -> Awaitable[T]:
     kind = request.pattern, request.token

@@ -70,7 +70,7 @@ async def set_list[Row, T](
         fitting = await _fitting(rows.cached, judge, lambda row: fits(show(row)))
         response.body = b"[%b]" % b",".join(await _cached_json(fitting, show))
     else:
-        response.body = await in_turn(encode, rows)
+        response.body = await scheduled(encode, rows)
 
 
 def _cached_arrays(
@@ -97,7 +97,7 @@ async def _fitting(
                 verdicts[at] = rows[at].fits = fits(rows[at].row)
                 rows[at].judged_by = judge
 
-    await in_turn(test, [at for at, verdict in enumerate(verdicts) if verdict is None])
+    await scheduled(test, [at for at, verdict in enumerate(verdicts) if verdict is None])
     return list(compress(rows, verdicts))
 
 
@@ -110,7 +110,7 @@ async def _cached_json(rows: list[CachedRow], show: Callable[[Any], object]) -> 
     return [each.json if each.rendered_by is show else encode_json(show(each.row)) for each in rows]
 
 
-def in_turn[T](work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
+def scheduled[T](work: Callable[[list[Any]], Awaitable[T]], rows: list[Any]) -> Awaitable[T]:
     """Run `work` on the rows. If there are many, queue it behind other long work."""
     start = partial(work, rows)
     return run_long("rows", start) if len(rows) > _ROWS_PER_LOOK else start()

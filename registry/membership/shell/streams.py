@@ -24,7 +24,7 @@ from registry.membership.swim.exchange import validate_reply
 from registry.membership.swim.stream_reader import LongMessage, NoReply, StreamBuffer, StreamResult
 from registry.membership.swim.wire import Ping, PushPull, SwimNode, encode_push_pull
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
-from registry.runtime.pacing.input_slices import InputTurns
+from registry.runtime.pacing.input_slices import InputSlices
 from registry.runtime.shares import (
     Budget,
     Claim,
@@ -75,7 +75,7 @@ class Streams:
         self._decoding = Slots(_DECODING_MAX, _WAIT_S_MAX)
         self._serving = Slots(STREAMS_MAX, _WAIT_S_MAX)
         self._merging = Slots(_MERGING_MAX, _WAIT_S_MAX)
-        self._turns = InputTurns()
+        self._input_slices = InputSlices()
         self._gather_until_ms = 0.0
         self._memory = Budget(LONG_BYTES_MAX, "long gossip messages")
 
@@ -110,7 +110,7 @@ class Streams:
                 with self._memory.claim(accepted.caller, 0, partial(expire, limit)) as memory:
                     received = count_received(memory)
                     request = await read_message(
-                        reader, received, swim.envelope.refuses_stream, self._turns
+                        reader, received, swim.envelope.refuses_stream, self._input_slices
                     )
                     if request:
                         accepted.establish()
@@ -122,7 +122,7 @@ class Streams:
             log.debug("a stream failed: peer=%s reason=%s", format_address(accepted.peer), error)
 
     async def _answer(self, memory: Claim, data: bytes, writer: asyncio.StreamWriter) -> None:
-        request = await self._decode_short(data) or await self._decode_in_turn(memory, data)
+        request = await self._decode_short(data) or await self._decode_in_slices(memory, data)
         if isinstance(request, Ping):
             await self._send_reply(request, writer)  # not queued: a late ack makes us look dead
         else:
@@ -130,7 +130,7 @@ class Streams:
                 memory.caller, "", 1, partial(self._send_reply, request, writer)
             )
 
-    async def _decode_in_turn(self, memory: Claim, data: bytes) -> StreamResult:
+    async def _decode_in_slices(self, memory: Claim, data: bytes) -> StreamResult:
         """Decode a long request in the thread, once a slot is free.
 
         Under overload, both the memory budget and the timeout drop the oldest request first, which
@@ -222,7 +222,7 @@ class Streams:
         if len(data) > SHORT_BYTES:
             return None
         read = partial(self._live.running.swim.read_stream, data, SHORT_BYTES)
-        result = await self._turns.run(current_caller.get(), read)
+        result = await self._input_slices.run(current_caller.get(), read)
         return None if isinstance(result, LongMessage) else result
 
     def _decode_in_thread(self, data: bytes) -> asyncio.Future[StreamResult]:
@@ -240,7 +240,7 @@ class Streams:
             return None
 
         while True:
-            if ended := await self._turns.run(current_caller.get(), step):
+            if ended := await self._input_slices.run(current_caller.get(), step):
                 return ended[0]
             await asyncio.sleep(0)
 
@@ -257,12 +257,13 @@ async def read_message(
     reader: asyncio.StreamReader,
     received: Callable[[int], None] = lambda byte_count: None,
     is_refused: Callable[[bytes], bool] = lambda beginning: False,
-    turns: InputTurns | None = None,
+    input_slices: InputSlices | None = None,
 ) -> bytes:
     """Read one complete message, or b"" if the peer closes first. Raises `RemoteProtocolError`.
 
     `received` is called with the size of each chunk. If `is_refused` returns True for the first
-    chunk, reading stops and that chunk is returned. With `turns`, each chunk waits for its turn.
+    chunk, reading stops and that chunk is returned. With `input_slices`, each chunk waits for its
+    turn.
     """
     buffer = StreamBuffer()
     is_first = True
@@ -272,7 +273,7 @@ async def read_message(
         is_first = False
         received(len(chunk))
         feed = partial(buffer.feed, chunk)
-        message = await turns.run(current_caller.get(), feed) if turns else feed()
+        message = await input_slices.run(current_caller.get(), feed) if input_slices else feed()
         if message is not None:
             return message
     return b""

@@ -214,7 +214,7 @@ class ExternalLogCore(RaftCore):
 
         The caller holds the lease and has read the whole log.
         """
-        term = self.config.era.first_term + epoch
+        term = self.config.log_generation.first_term + epoch
         if term > self.term and self._may_campaign() and not self.is_sealed:
             self._replica.set_hard_state(term, self.id)
             self.holder = LeaseHolder(self._replica)

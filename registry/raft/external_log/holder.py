@@ -128,7 +128,7 @@ class LeaseHolder:
             )
         since = replica.now - replica.config.election_ticks
         reachable = sum(each == replica.id or self.peers[each].heard_at > since for each in voters)
-        needed = 1 if following.era.engine else majority(len(voters))
+        needed = 1 if following.log_generation.engine else majority(len(voters))
         if reachable < needed and (isinstance(change, Seal) or not change.force):
             raise ChangeRejected(
                 f"only {reachable} of the {len(voters)} voters could be reached after this change; "

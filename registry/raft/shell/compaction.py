@@ -37,7 +37,7 @@ from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.leader_snapshots import LeaderSnapshots, throttled
 from registry.raft.shell.metrics import elapsed_ms
 from registry.raft.shell.parts import ShellParts
-from registry.raft.shell.snapshot_transfer import Receiving
+from registry.raft.shell.snapshot_transfer import SnapshotReceiver
 from registry.raft.shell.state import ShellState
 from registry.runtime.tasks import wait_despite_cancellation
 from registry.storage.store import Staged
@@ -86,7 +86,7 @@ class Compaction:
         self._tasks: asyncio.TaskGroup | None = None
         #: The snapshots that this leader is sending to peers, if any.
         self._sent: LeaderSnapshots | None = None
-        self.receiving = Receiving(
+        self.receiving = SnapshotReceiver(
             parts.snapshots,
             parts.executor,
             self._acknowledge_chunk,
@@ -209,7 +209,7 @@ class Compaction:
         A new cluster that takes over an engine's log needs the snapshot whatever its index, because
         the cluster's own indexes belong to another log.
         """
-        is_first = self._parts.log.is_founding and meta.configuration.era.number > 0
+        is_first = self._parts.log.is_founding and meta.configuration.log_generation.number > 0
         return is_first or meta.index > self._state.core.commit_index
 
     def progress(self) -> str:

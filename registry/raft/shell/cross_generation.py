@@ -1,10 +1,11 @@
-"""Messages between servers that are in different eras of the log, after a migration.
+"""Messages between servers that are in different log generations, after a migration.
 
-A term belongs to one era, and a core never sees a term of another one. So a server that missed
-a seal stays a correct member of its old era, until it moves on in one step:
+A term belongs to one log generation, and a core never sees a term of another one. So a server that
+missed a seal stays a correct member of its old log generation, until it moves on in one step:
 
-    from an earlier era    answer with `Sealed`, which commits the seal if the sender has it
-    from a later era       buffer it for the next core; if none comes, ask for a snapshot
+    from an earlier log generation    answer with `Sealed`, which commits the seal if the sender has
+    it from a later log generation       buffer it for the next core; if none comes, ask for a
+    snapshot
 
 See `registry/raft/external_log/DESIGN.md`.
 """
@@ -30,7 +31,7 @@ from registry.raft.ready import RaftRole
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.parts import ShellParts
 
-#: The most messages kept for the next era: enough for an election and the first appends.
+#: The most messages kept for the next log generation: enough for an election and the first appends.
 _BUFFERED_MAX = 16
 
 #: How many election timeouts without a chunk pass before we ask another candidate for a snapshot.
@@ -38,7 +39,7 @@ _BUFFERED_MAX = 16
 _CANDIDATE_TIMEOUTS = 4
 
 
-class CrossEraMessages:
+class CrossGenerationMessages:
     """Handles messages from servers that are a log migration ahead of or behind this server."""
 
     def __init__(
@@ -54,12 +55,17 @@ class CrossEraMessages:
     def handle(self, message: AnyMessage, core: RaftCore) -> None:
         if not core.accepts(message):
             return
-        if message.term < core.config.era.first_term:
+        if message.term < core.config.log_generation.first_term:
             self._compaction.observe(message)
             self.announce(core, message.sender)
-            # A `VoteReply` in term 0 asks for a snapshot. Ignore it if our era began with a
-            # manual recovery, and so has no seal: each surviving server then keeps its own data.
-            if isinstance(message, VoteReply) and not message.term and core.config.era.seal.index:
+            # A `VoteReply` in term 0 asks for a snapshot. Ignore it if our log generation began
+            # with a manual recovery, and so has no seal: each surviving server then keeps its own
+            # data.
+            if (
+                isinstance(message, VoteReply)
+                and not message.term
+                and core.config.log_generation.seal.index
+            ):
                 self._compaction.send_snapshots([message.sender], RaftRole.PRE_CANDIDATE)
         elif isinstance(message, Sealed):
             core.commit_seal(message.seal)
@@ -71,8 +77,8 @@ class CrossEraMessages:
 
     def announce(self, core: RaftCore, peer: str) -> None:
         """Tell `peer` that the latest migration of the log is committed."""
-        envelope = _envelope(core, peer, core.config.era.first_term)
-        self._parts.transport.send([Sealed(**envelope, seal=core.config.era.seal)])
+        envelope = _envelope(core, peer, core.config.log_generation.first_term)
+        self._parts.transport.send([Sealed(**envelope, seal=core.config.log_generation.seal)])
 
     def take_early(self) -> list[AnyMessage]:
         """Remove and return the buffered messages of servers that migrated before this server."""
@@ -93,7 +99,7 @@ class CrossEraMessages:
                 self._ask_candidate(message.sender, core)
 
     def _ask_candidate(self, peer: str, core: RaftCore) -> None:
-        """Ask a candidate of a later era for a snapshot, with a `VoteReply` in term 0.
+        """Ask a candidate of a later log generation for a snapshot, with a `VoteReply` in term 0.
 
         We cannot wait for a leader to send one, because the election may need our vote.
         """
@@ -103,10 +109,10 @@ class CrossEraMessages:
             self._parts.transport.send([VoteReply(**_envelope(core, peer, 0), granted=False)])
 
     def _answer_as_blank(self, message: AnyMessage, envelope: Envelope) -> None:
-        """Answer a leader of a later era as if our log were empty, to get a snapshot.
+        """Answer a leader of a later log generation as if our log were empty, to get a snapshot.
 
-        The leader may safely count this answer for its lease: we have not voted in its era, and
-        our next core waits before it votes, as after a restart (R-37).
+        The leader may safely count this answer for its lease: we have not voted in its log
+        generation, and our next core waits before it votes, as after a restart (R-37).
         """
         send = self._parts.transport.send
         if isinstance(message, HeartbeatRequest):

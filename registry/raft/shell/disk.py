@@ -37,8 +37,8 @@ from registry.raft.messages import (
     Configuration,
     Entry,
     EntryKind,
-    Era,
     HardState,
+    LogGeneration,
     LogPosition,
     SnapshotMeta,
 )
@@ -93,7 +93,7 @@ class LeftLog(msgspec.Struct, frozen=True):
     """Identifies the log in an engine that the cluster used before a manual recovery moved it to
     Raft. `index` is our last index in that log."""
 
-    era: Era = msgspec.field(name="segment")
+    log_generation: LogGeneration = msgspec.field(name="segment")
     cluster_id: str
     index: int
 
@@ -112,7 +112,7 @@ class Owner(msgspec.Struct, frozen=True):
 class EngineNotes(msgspec.Struct, frozen=True):
     """A server's findings about one log in an engine; see `registry.raft.shell.engine.history`.
 
-    The log's *generation* rises with each failover of the engine's database.
+    The *engine generation* rises with each failover of the engine's database.
     """
 
     log_name: str = ""
@@ -231,20 +231,22 @@ class DiskLog:
         return self._configurations[-1] if self._configurations else self._base.configuration
 
     @property
-    def era(self) -> Era:
-        """The era of the stored entries. There is only one: a migration drops older entries."""
-        return self._base.configuration.era
+    def log_generation(self) -> LogGeneration:
+        """The generation of the stored entries. There is only one: a migration drops the rest."""
+        return self._base.configuration.log_generation
 
     @property
     def engine_notes(self) -> EngineNotes:
-        """What this server has recorded about the engine's log of the current era."""
-        name = self.era.name
+        """What this server has recorded about the engine's log of the current log generation."""
+        name = self.log_generation.name
         return self._engine_notes if self._engine_notes.log_name == name else EngineNotes(name)
 
     @property
     def is_founding(self) -> bool:
         """Whether this is a new cluster that is to use a log engine, but has no log there yet."""
-        return not self.era.number and bool(self.configuration_at(1).era.engine)
+        return not self.log_generation.number and bool(
+            self.configuration_at(1).log_generation.engine
+        )
 
     def configuration_at(self, index: int) -> Configuration:
         """The configuration in effect after the entry at `index`."""
@@ -325,7 +327,9 @@ class DiskLog:
         """
         self._validate_empty()
         first = Configuration(
-            tuple(sorted(configuration.servers, key=lambda s: s.id)), 1, configuration.era
+            tuple(sorted(configuration.servers, key=lambda s: s.id)),
+            1,
+            configuration.log_generation,
         )
         entry = Entry(1, 1, EntryKind.CONFIGURATION, encode_configuration(first))
         self.save(HardState(term=1), [entry])

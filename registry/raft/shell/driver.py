@@ -16,16 +16,23 @@ from typing import Any
 from registry.errors import EngineUnavailable, NotLeader, Rejected, TimedOut, TooLarge
 from registry.raft.core import RaftCore
 from registry.raft.membership import ChangeRejected, ConfigChange, Seal
-from registry.raft.messages import AnyMessage, Configuration, Entry, EntryKind, Era, LogPosition
+from registry.raft.messages import (
+    AnyMessage,
+    Configuration,
+    Entry,
+    EntryKind,
+    LogGeneration,
+    LogPosition,
+)
 from registry.raft.ready import RaftRole
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
-from registry.raft.shell.cross_generation import CrossEraMessages
+from registry.raft.shell.cross_generation import CrossGenerationMessages
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.engine.ownership.bootstrap import has_cluster
 from registry.raft.shell.freshness import Freshness
-from registry.raft.shell.generation_switch import EraSwitch
-from registry.raft.shell.generation_task import EraWork
+from registry.raft.shell.generation_switch import GenerationSwitch
+from registry.raft.shell.generation_task import GenerationTask
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
 from registry.raft.shell.loop import RaftLoop
@@ -123,11 +130,13 @@ class RaftDriver:
         applier = Applier(state, machine, inbox, proposals, reads, metrics)
         self._compaction = compaction = Compaction(parts, state, inbox)
         self._commit = commit = GroupCommit(parts, compaction, inbox.wake, metrics.time_sync)
-        self._eras = eras = EraWork(parts, inbox, self.change_configuration, compaction.offer)
-        self._transitions = transitions = Transitions(
-            state, transport, proposals, reads, compaction, eras, metrics, name_of
+        self._generation_task = generation_task = GenerationTask(
+            parts, inbox, self.change_configuration, compaction.offer
         )
-        switch = EraSwitch(
+        self._transitions = transitions = Transitions(
+            state, transport, proposals, reads, compaction, generation_task, metrics, name_of
+        )
+        switch = GenerationSwitch(
             state,
             log=log,
             inbox=inbox,
@@ -135,8 +144,8 @@ class RaftDriver:
             commit=commit,
             applier=applier,
             compaction=compaction,
-            eras=eras,
-            cross_era=CrossEraMessages(parts, compaction, ticks.clock),
+            generation_task=generation_task,
+            cross_generation=CrossGenerationMessages(parts, compaction, ticks.clock),
             transitions=transitions,
         )
         self._loop = RaftLoop(
@@ -149,7 +158,7 @@ class RaftDriver:
             commit=commit,
             applier=applier,
             compaction=compaction,
-            eras=eras,
+            generation_task=generation_task,
             switch=switch,
             transitions=transitions,
             freshness=self._freshness,
@@ -163,7 +172,7 @@ class RaftDriver:
         #: Publishes the error that stops consensus; the process must then end. `run` raises the
         #: same error, but a hanging disk can delay that.
         self.failures = transitions.failures
-        self.engine_health = eras.health
+        self.engine_health = generation_task.health
         #: Engine name -> why the last `has_cluster_in(engine)` failed.
         self.search_failures: dict[str, str] = {}
         #: Set while a leader may conclude that a silent agent has failed. Under Raft it is always
@@ -182,32 +191,32 @@ class RaftDriver:
 
     def reopen_log(self) -> None:
         """Connect to the log engine anew, because its settings or certificates may have changed."""
-        self._eras.reopen()
+        self._generation_task.reopen()
 
     async def prepare_seal(self, engine: str) -> Seal:
         """Create a new log in `engine` ("": Raft), or raise `EngineUnavailable`.
 
         Pass the result to `change_configuration` to migrate the cluster there.
         """
-        return await self._eras.prepare_seal(self._state.core, engine)
+        return await self._generation_task.prepare_seal(self._state.core, engine)
 
     async def validate_seal(self, seal: Seal) -> None:
         """Raise `EngineUnavailable` unless this server can read the migration's target log."""
-        await self._eras.validate_seal(seal)
+        await self._generation_task.validate_seal(seal)
 
-    async def wait_for_snapshot(self, era: Era) -> None:
-        """Wait until the log engine of `era` holds a snapshot of the whole state."""
-        await self._eras.wait_for_snapshot(era)
+    async def wait_for_snapshot(self, log_generation: LogGeneration) -> None:
+        """Wait until the log engine of `log_generation` holds a snapshot of the whole state."""
+        await self._generation_task.wait_for_snapshot(log_generation)
 
     @property
     def outage(self) -> str:
         """Why the log engine blocks writes, in words that any client may see; "" if it works."""
-        return self._eras.outage
+        return self._generation_task.outage
 
     @property
     def is_founding(self) -> bool:
         """Whether this new server is waiting to create or take over a log in an engine."""
-        return self._eras.is_founding
+        return self._generation_task.is_founding
 
     @property
     def is_refusing(self) -> bool:
@@ -238,7 +247,7 @@ class RaftDriver:
         """Raise `TooLarge` if a command of this size exceeds the limit for an entry (R-69)."""
         config = self._state.core.config
         if size > (limit := config.max_entry_bytes):
-            engine = config.era.engine
+            engine = config.log_generation.engine
             hint = f"the log engine {engine} holds no more" if engine else HOW_TO_RAISE
             raise TooLarge(f"a command of {size} bytes is over the limit of {limit}; {hint}")
 
@@ -326,7 +335,7 @@ class RaftDriver:
         """
         if self.leader_id:
             raise Rejected("this server's cluster has a leader")
-        await self._eras.take_over(self._state.core, force=force)
+        await self._generation_task.take_over(self._state.core, force=force)
         if self.is_quarantined:
             # The quarantine protects against voting twice, but a log engine uses no votes.
             await self.resume(self.term, LogPosition())

@@ -1,17 +1,17 @@
-"""Replaces a server's core after the log was migrated, which starts a new *era* of the log.
+"""Replaces a server's core after the log was migrated, which starts a new *log generation*.
 
-There are three ways there: the server applies the seal of its era, it receives a snapshot of a
-later era, or it meets another survivor of a manual recovery. Each waits until all writes of the
-old core are durable. See `registry/raft/external_log/DESIGN.md`.
+There are three ways there: the server applies the seal of its log generation, it receives a
+snapshot of a later log generation, or it meets another survivor of a manual recovery. Each waits
+until all writes of the old core are durable. See `registry/raft/external_log/DESIGN.md`.
 """
 
 from registry.raft.messages import AnyMessage, SnapshotMeta
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction, ReceivedSnapshot
-from registry.raft.shell.cross_generation import CrossEraMessages
+from registry.raft.shell.cross_generation import CrossGenerationMessages
 from registry.raft.shell.disk import DiskLog
-from registry.raft.shell.generation_task import EraWork
+from registry.raft.shell.generation_task import GenerationTask
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.startup import CoreStartup
@@ -19,7 +19,7 @@ from registry.raft.shell.state import ShellState
 from registry.raft.shell.transitions import Transitions
 
 
-class EraSwitch:
+class GenerationSwitch:
     """Replaces the core after a log migration. All methods run within a step of the Raft loop."""
 
     def __init__(
@@ -32,8 +32,8 @@ class EraSwitch:
         commit: GroupCommit,
         applier: Applier,
         compaction: Compaction,
-        eras: EraWork,
-        cross_era: CrossEraMessages,
+        generation_task: GenerationTask,
+        cross_generation: CrossGenerationMessages,
         transitions: Transitions,
     ) -> None:
         self._state = state
@@ -43,8 +43,8 @@ class EraSwitch:
         self._commit = commit
         self._applier = applier
         self._compaction = compaction
-        self._eras = eras
-        self._cross_era = cross_era
+        self._generation_task = generation_task
+        self._cross_generation = cross_generation
         self._transitions = transitions
         compaction.received.subscribe(self._offer_snapshot)
 
@@ -54,39 +54,39 @@ class EraSwitch:
         core = self._state.core
         if not core.is_sealed:
             return
-        seal = core.configuration.era.seal
+        seal = core.configuration.log_generation.seal
         if core.applied_index == seal.index and self._commit.is_idle:
             name = f"{seal.term}-{seal.index}"
             self._log.finish_install(SnapshotMeta(name, seal.index, seal.term, core.configuration))
-            self._enter_era()
+            self._enter_generation()
 
-    def receive_cross_era(self, message: AnyMessage) -> None:
+    def receive_cross_generation(self, message: AnyMessage) -> None:
         """Handle a message from a server that is a log migration ahead of us or behind us."""
         core = self._state.core
-        self._cross_era.handle(message, core)
+        self._cross_generation.handle(message, core)
         if self._commit.is_idle and self._startup.join_survivor(message, core):
-            self._enter_era()
+            self._enter_generation()
 
     def _offer_snapshot(self, snapshot: ReceivedSnapshot) -> None:
         """Pass a received snapshot to the core. If the snapshot is from after a migration that we
         missed, install it and replace the core first."""
         meta = snapshot.meta
-        if meta.configuration.era.number > self._log.era.number:
+        if meta.configuration.log_generation.number > self._log.log_generation.number:
             is_idle = self._applier.is_idle and self._commit.is_idle
             if not is_idle or not self._compaction.is_needed(meta):
                 return  # drop the snapshot; the leader sends it again if necessary
             self._commit.install(meta)
-            self._enter_era()
+            self._enter_generation()
         self._state.core.snapshot_received(meta, snapshot.sender)
 
-    def _enter_era(self) -> None:
+    def _enter_generation(self) -> None:
         core = self._state.core = self._startup.successor(self._state.core)
-        self._eras.enter(core)
-        reason = f"the log continues on {core.config.era.engine or 'raft'}"
+        self._generation_task.enter(core)
+        reason = f"the log continues on {core.config.log_generation.engine or 'raft'}"
         self._transitions.change_role(RoleChange(RaftRole.FOLLOWER, core.term, "", reason))
         self._transitions.publish_configuration()
         for server in core.configuration.servers:
             if server.id != core.id:
-                self._cross_era.announce(core, server.id)
-        for message in self._cross_era.take_early():
+                self._cross_generation.announce(core, server.id)
+        for message in self._cross_generation.take_early():
             self._inbox.receive(message)

@@ -7,7 +7,7 @@ from registry.errors import Rejected
 from registry.raft.core import RaftCore
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.membership import Seal
-from registry.raft.messages import Era, Probe, SnapshotMeta
+from registry.raft.messages import LogGeneration, Probe, SnapshotMeta
 from registry.raft.shell.engine.calls import EngineCalls
 from registry.raft.shell.engine.migration import (
     connected,
@@ -16,7 +16,7 @@ from registry.raft.shell.engine.migration import (
     wait_for_snapshot,
 )
 from registry.raft.shell.engine.ownership.abandoned_log import abandon
-from registry.raft.shell.engine.ownership.bootstrap import Founding
+from registry.raft.shell.engine.ownership.bootstrap import EngineBootstrap
 from registry.raft.shell.engine.ownership.takeover import take_over_with_data
 from registry.raft.shell.engine.snapshots.loader import Install, SnapshotLoader
 from registry.raft.shell.inbox import Inbox
@@ -24,7 +24,7 @@ from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
 
 
-class EraWork:
+class GenerationTask:
     """Owns the engine task, if any: it sets up a new cluster's log, or uses an existing log."""
 
     def __init__(
@@ -54,7 +54,7 @@ class EraWork:
         if not (self.is_founding or self.health.error):
             return ""
         log = self._parts.log
-        engine = log.era.engine or log.configuration.era.engine
+        engine = log.log_generation.engine or log.configuration.log_generation.engine
         if self.is_founding:
             return f"the new servers wait to create their log in {engine}, or to take it over"
         return f"the log engine {engine} is unavailable"
@@ -70,7 +70,7 @@ class EraWork:
             self._task.add_done_callback(lambda _: self._forget_engine())
         self.calls = None
         self._forget_engine()
-        if core.config.era.name:
+        if core.config.log_generation.name:
             self._parts.can_detect_failures.clear()
             assert isinstance(core, ExternalLogCore)
             self.calls = EngineCalls(core, self._parts, self._inbox, self.health, self._loader)
@@ -82,7 +82,7 @@ class EraWork:
     def _forget_engine(self) -> None:
         """Clear the old engine's errors, unless the log is now on another engine."""
         if self.calls is None:
-            self.health.era_ended()
+            self.health.generation_ended()
             self._parts.can_detect_failures.set()
 
     def stepped(self) -> None:
@@ -99,7 +99,9 @@ class EraWork:
 
     def found(self, core: RaftCore) -> None:
         """Start to move a new cluster to its engine. This server has won the Raft election."""
-        founding = Founding(self._parts, core, SnapshotLoader(self._parts, self._install_first))
+        founding = EngineBootstrap(
+            self._parts, core, SnapshotLoader(self._parts, self._install_first)
+        )
         self._replace_task(founding.run(self.health, self._append))
 
     async def _install_first(self, meta: SnapshotMeta) -> None:
@@ -108,9 +110,9 @@ class EraWork:
 
     async def take_over(self, core: RaftCore, *, force: bool) -> None:
         if self.is_founding:
-            await Founding(self._parts, core, self._loader).take_over(force=force)
+            await EngineBootstrap(self._parts, core, self._loader).take_over(force=force)
         elif isinstance(core, ExternalLogCore):
-            async with connected(self._parts, core.config.era) as engine:
+            async with connected(self._parts, core.config.log_generation) as engine:
                 await take_over_with_data(engine, self._parts, core, force=force)
         elif core.configuration.servers:
             raise Rejected("this cluster keeps its log on Raft; see raft/peers.info")
@@ -135,6 +137,6 @@ class EraWork:
         if seal.engine:
             await validate_log(self._parts, seal)
 
-    async def wait_for_snapshot(self, era: Era) -> None:
-        async with connected(self._parts, era) as engine:
+    async def wait_for_snapshot(self, log_generation: LogGeneration) -> None:
+        async with connected(self._parts, log_generation) as engine:
             await wait_for_snapshot(engine, self._loader)

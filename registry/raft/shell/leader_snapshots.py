@@ -26,7 +26,7 @@ from registry.raft.messages import (
 from registry.raft.ready import RaftRole
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
-from registry.raft.shell.snapshot_transfer import Sending
+from registry.raft.shell.snapshot_transfer import SnapshotSender
 from registry.raft.shell.snapshots import new_snapshot_id, write_snapshot
 from registry.values.telemetry.recorder import timed
 
@@ -40,7 +40,7 @@ class Leadership:
     in a later term, in which another server may lead.
 
     A pre-candidate also sends snapshots, to voters that missed a migration. It uses the first term
-    of its era, in which no server leads.
+    of its log generation, in which no server leads.
     """
 
     __slots__ = ("_began_as", "_core", "term")
@@ -48,7 +48,9 @@ class Leadership:
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._began_as = core.role, core.term
-        self.term = core.term if core.role is RaftRole.LEADER else core.config.era.first_term
+        self.term = (
+            core.term if core.role is RaftRole.LEADER else core.config.log_generation.first_term
+        )
 
     @property
     def is_over(self) -> bool:
@@ -66,7 +68,7 @@ class LeaderSnapshots:
         self._is_over = False  # read by the thread that writes the snapshot
         self._writing = asyncio.Lock()
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._sendings: dict[str, Sending] = {}
+        self._sendings: dict[str, SnapshotSender] = {}
         #: Peer -> index after which entries must not be compacted, because the peer needs them
         #: after its snapshot (R-54).
         self.pins: dict[str, int] = {}
@@ -130,7 +132,7 @@ class LeaderSnapshots:
 
         self._inbox.submit(report)
 
-    def _new_sending(self, peer: str, meta: SnapshotMeta) -> Sending:
+    def _new_sending(self, peer: str, meta: SnapshotMeta) -> SnapshotSender:
         parts = self._parts
         leadership = self.leadership
 
@@ -150,7 +152,7 @@ class LeaderSnapshots:
             )
             parts.transport.send((chunk,))
 
-        return Sending(meta, parts.snapshots, parts.settings, parts.executor, send)
+        return SnapshotSender(meta, parts.snapshots, parts.settings, parts.executor, send)
 
     async def _recent_snapshot(self) -> SnapshotMeta:
         """The latest snapshot if the log continues from it, otherwise a new one."""

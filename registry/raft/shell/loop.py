@@ -28,8 +28,8 @@ from registry.raft.ready import Ready
 from registry.raft.shell.applier import Applier
 from registry.raft.shell.compaction import Compaction
 from registry.raft.shell.freshness import Freshness
-from registry.raft.shell.generation_switch import EraSwitch
-from registry.raft.shell.generation_task import EraWork
+from registry.raft.shell.generation_switch import GenerationSwitch
+from registry.raft.shell.generation_task import GenerationTask
 from registry.raft.shell.group_commit import GroupCommit
 from registry.raft.shell.inbox import Inbox, Ticks
 from registry.raft.shell.metrics import RaftMetrics
@@ -58,8 +58,8 @@ class RaftLoop:
     commit: GroupCommit
     applier: Applier
     compaction: Compaction
-    eras: EraWork
-    switch: EraSwitch
+    generation_task: GenerationTask
+    switch: GenerationSwitch
     transitions: Transitions
     freshness: Freshness
     metrics: RaftMetrics
@@ -92,7 +92,7 @@ class RaftLoop:
         self.commit.sync_state_soon()
         self.compaction.compact_if_grown()
         self.switch.cut_if_sealed()
-        self.eras.stepped()
+        self.generation_task.stepped()
         self.transitions.publish_configuration_if_new()
         self.metrics.stepped(self.followers)
         self.ticks.sleep(self.state.core.ticks_to_work())
@@ -108,7 +108,7 @@ class RaftLoop:
             self._deliver(message)
         for request in self.inbox.take_requests():
             request()
-        is_syncing = not (self.eras.calls or self.commit.is_idle)
+        is_syncing = not (self.generation_task.calls or self.commit.is_idle)
         self.proposals.append_to(state.core, is_syncing=is_syncing)
         self.reads.begin(state.core)
 
@@ -144,12 +144,15 @@ class RaftLoop:
 
     def _deliver(self, message: AnyMessage) -> None:
         core = self.state.core
-        if isinstance(message, LogQuestion | LogReport | Probe | Sealed) and self.eras.calls:
-            self.eras.calls.history.receive(message)
+        if (
+            isinstance(message, LogQuestion | LogReport | Probe | Sealed)
+            and self.generation_task.calls
+        ):
+            self.generation_task.calls.history.receive(message)
         if isinstance(message, Probe):
-            self.eras.probed(message)
-        elif not core.config.era.has_term(message.term):
-            self.switch.receive_cross_era(message)
+            self.generation_task.probed(message)
+        elif not core.config.log_generation.has_term(message.term):
+            self.switch.receive_cross_generation(message)
         elif isinstance(message, SnapshotChunk):
             # The core validates the sender and resets its timers; it does not need the data.
             core.receive(msgspec.structs.replace(message, data=b""))
@@ -163,11 +166,11 @@ class RaftLoop:
     def _begin(self, tasks: asyncio.TaskGroup) -> None:
         core = self.state.core
         self.state.is_running = True
-        self.state.is_serving = not self.eras.is_founding
+        self.state.is_serving = not self.generation_task.is_founding
         self.applier.begin(tasks)
         self.commit.begin()
         self.compaction.begin(tasks)
-        self.eras.begin(tasks, core)
+        self.generation_task.begin(tasks, core)
         if voter_ids(core.configuration) == (core.id,):
             core.campaign()  # no other server can lead, so it need not wait for the timeout
         self.inbox.wake()

@@ -153,7 +153,7 @@ class EngineHealth:
         # server must keep its log unchanged.
         core.wants_relay = bool(self.error) and self._refusals.keys() <= {_LEFT_BEHIND}
 
-    def era_ended(self) -> None:
+    def generation_ended(self) -> None:
         """Forget all errors and refusals after a migration: they concern the old log."""
         self.succeeded()
         for cause in list(self._refusals):

@@ -31,7 +31,7 @@ _QUEUED_CHUNKS_MAX = 4
 
 
 @dataclass(eq=False)
-class Sending:
+class SnapshotSender:
     """Sends one snapshot to one peer, chunk by chunk."""
 
     meta: SnapshotMeta
@@ -104,7 +104,7 @@ class Sending:
 
 
 @dataclass(eq=False)
-class Receiving:
+class SnapshotReceiver:
     """Assembles incoming chunks into a snapshot, one snapshot at a time."""
 
     snapshots: SnapshotStore

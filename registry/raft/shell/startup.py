@@ -10,11 +10,11 @@ from registry.raft.core import RaftCore
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.membership import new_cluster_id, voter_ids
 from registry.raft.messages import (
-    TERMS_PER_ERA,
+    TERMS_PER_GENERATION,
     AnyMessage,
     Configuration,
-    Era,
     HardState,
+    LogGeneration,
     LogPosition,
     Sealed,
 )
@@ -94,7 +94,9 @@ class CoreStartup:
         """Create the core of a server that starts a new cluster with `configuration`."""
         # Always derive a new id. An id adopted earlier may belong to a cluster that still exists,
         # and the other founding servers may not know it.
-        self._cluster_id = new_cluster_id(configuration.servers, configuration.era.engine)
+        self._cluster_id = new_cluster_id(
+            configuration.servers, configuration.log_generation.engine
+        )
         self._log.reidentify(ServerIdentity(self._parts.server_id, self._cluster_id))
         self._log.begin(configuration)
         return self._new_blank_core()
@@ -113,28 +115,30 @@ class CoreStartup:
         return core
 
     def join_survivor(self, message: AnyMessage, core: RaftCore) -> bool:
-        """After a manual recovery, adopt another server's higher era number.
+        """After a manual recovery, adopt another server's higher log generation number.
 
-        Servers in different eras cannot vote for each other. A server moves only if it has
-        appended no entry since the recovery, so only one era can have a majority. Returns
-        whether this server moved.
+        Servers in different log generations cannot vote for each other. A server moves only if it
+        has appended no entry since the recovery, so only one log generation can have a majority.
+        Returns whether this server moved.
         """
         base = self._log.snapshot_meta()
-        number = message.term // TERMS_PER_ERA
+        number = message.term // TERMS_PER_GENERATION
         if base is None or base.id != RECOVERED or core.last_index != base.index:
             return False
         is_from_survivor = isinstance(message, Sealed) and not message.seal.index
-        if not (is_from_survivor and number > self._log.era.number and core.accepts(message)):
+        if not (
+            is_from_survivor and number > self._log.log_generation.number and core.accepts(message)
+        ):
             return False
-        configuration = replace(base.configuration, era=Era(number))
+        configuration = replace(base.configuration, log_generation=LogGeneration(number))
         self._log.finish_install(replace(base, configuration=configuration))
         return True
 
     def _raise_term(self) -> None:
-        """After a migration, raise the stored term into the new era's range of terms."""
+        """After a migration, raise the stored term into the new log generation's range of terms."""
         log = self._log
-        term = max(log.era.first_term, log.term(log.first_index() - 1) or 0)
-        if log.era.number and log.hard_state.term < term:
+        term = max(log.log_generation.first_term, log.term(log.first_index() - 1) or 0)
+        if log.log_generation.number and log.hard_state.term < term:
             log.save(HardState(term), ())
 
     def _new_blank_core(self) -> RaftCore:
@@ -148,16 +152,18 @@ class CoreStartup:
         config = RaftConfig(
             id=self._parts.server_id,
             cluster_id=self._cluster_id,
-            era=self._log.era,
+            log_generation=self._log.log_generation,
             election_ticks=settings.election_ticks,
             sticky_ticks=settings.sticky_ticks,
             heartbeat_ticks=settings.heartbeat_ticks,
             max_proposals=settings.proposals_max,
             max_proposal_bytes=settings.proposal_bytes_max,
-            max_entry_bytes=USUAL.entry_bytes if self._log.era.name else settings.entry_bytes_max,
+            max_entry_bytes=USUAL.entry_bytes
+            if self._log.log_generation.name
+            else settings.entry_bytes_max,
             max_apply_bytes=_APPLY_BYTES,
         )
-        kind = ExternalLogCore if config.era.name else RaftCore
+        kind = ExternalLogCore if config.log_generation.name else RaftCore
         return kind(
             config,
             self._log,

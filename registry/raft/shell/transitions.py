@@ -8,7 +8,7 @@ from registry.errors import NotLeader
 from registry.raft.messages import Configuration
 from registry.raft.ready import RaftRole, RoleChange
 from registry.raft.shell.compaction import Compaction
-from registry.raft.shell.generation_task import EraWork
+from registry.raft.shell.generation_task import GenerationTask
 from registry.raft.shell.metrics import RaftMetrics
 from registry.raft.shell.parts import Transport
 from registry.raft.shell.requests import Proposals, Waiters, WaitingReads
@@ -28,7 +28,7 @@ class Transitions:
         proposals: Proposals,
         reads: WaitingReads,
         compaction: Compaction,
-        eras: EraWork,
+        generation_task: GenerationTask,
         metrics: RaftMetrics,
         name_of: Callable[[str], str],
     ) -> None:
@@ -41,7 +41,7 @@ class Transitions:
         self._proposals = proposals
         self._reads = reads
         self._compaction = compaction
-        self._eras = eras
+        self._generation_task = generation_task
         self._metrics = metrics
         self._name_of = name_of
         self._leader_changed = Waiters()
@@ -60,16 +60,16 @@ class Transitions:
         )
         self._metrics.role_changed(change.role, change.reason)
         # The leader's other tasks stop before any request learns that leadership is lost.
-        if not self._eras.is_founding:
+        if not self._generation_task.is_founding:
             self.role_changes.publish(change)
         elif change.role is RaftRole.LEADER:
-            self._eras.found(core)
+            self._generation_task.found(core)
         elif change.leader_id:
-            logger.info("%s; the leader's log has the details", self._eras.outage)
+            logger.info("%s; the leader's log has the details", self._generation_task.outage)
         self._leader_changed.resolve()
         if change.role is not RaftRole.LEADER:
             lost = "leadership was lost before the command was committed"
-            self._proposals.fail_appended(self._eras.outage or lost)
+            self._proposals.fail_appended(self._generation_task.outage or lost)
             self._reads.leadership_lost(core.leader_id)
             self.leadership_ended.resolve()
             self._compaction.leadership_lost()
@@ -80,7 +80,7 @@ class Transitions:
 
     def publish_configuration(self) -> None:
         configuration = self._published = self._state.core.configuration
-        self._state.is_serving = not self._eras.is_founding
+        self._state.is_serving = not self._generation_task.is_founding
         self._transport.set_peers(configuration)
         self.configurations.publish(configuration)
         self._configuration_changed.resolve()

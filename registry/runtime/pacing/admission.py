@@ -27,11 +27,11 @@ from registry.runtime.fair_queue import (
     FairQueue,
     Flow,
     Ticket,
-    Turn,
+    Waiter,
     totals,
 )
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
-from registry.runtime.shares import VITAL_WAIT_S_MAX, Slots, Urgency, current_caller
+from registry.runtime.shares import HIGH_PRIORITY_WAIT_S_MAX, Priority, Slots, current_caller
 
 #: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004
@@ -156,10 +156,10 @@ class Lane:
         self.limits[flow] = _Limit(requests, time.monotonic() + BACK_OFF_S)
         self.limits.move_to_end(flow)
 
-    async def take_turn(self, flow: Flow) -> None:
+    async def wait_for_slice(self, flow: Flow) -> None:
         """Make a running task wait in the queue like a new request. Raises `WaitedTooLong`."""
         self._activate()
-        await Turn(self._queue, flow).wait()
+        await Waiter(self._queue, flow).wait()
 
     def yield_to_input(self) -> None:
         """Start fewer requests, so that a port has time to move its backlog into the queue."""
@@ -201,14 +201,14 @@ class Lane:
         self._cost_s = max((time.thread_time() - self._began_s) / count, 1e-6)
 
 
-class Lanes(dict[Urgency, Lane]):
+class Lanes(dict[Priority, Lane]):
     """The admission queues of one event loop, by urgency. Each `Listener` keeps them alive."""
 
     def __init__(self) -> None:
         super().__init__()
-        self[Urgency.VITAL] = Lane(VITAL_WAIT_S_MAX)
-        self[Urgency.USUAL] = Lane(WAIT_S_MAX)
-        self[Urgency.BLOCKING] = Lane(math.inf)
+        self[Priority.HIGH] = Lane(HIGH_PRIORITY_WAIT_S_MAX)
+        self[Priority.NORMAL] = Lane(WAIT_S_MAX)
+        self[Priority.BLOCKING] = Lane(math.inf)
         #: New TLS connections, whose urgency is not known yet.
         self.handshakes = Lane(HANDSHAKE_WAIT_S_MAX, HANDSHAKES_AT_ONCE)
         self.long_reads = Slots(_LONG_READS_MAX, math.inf)
@@ -225,10 +225,10 @@ def running_lanes() -> Lanes:
 
 
 async def run_long[T](kind: str, work: Callable[[], Awaitable[T]]) -> T:
-    """Run a long computation when it is the caller's turn. It is never refused.
+    """Run a long computation when it is the caller's time slice. It is never refused.
 
-    Each `kind` of a caller's work has its own turn. So the final steps of a read, which free its
-    memory, do not wait behind a flood of new reads.
+    Each `kind` of a caller's work has its own time slice. So the final steps of a read, which free
+    its memory, do not wait behind a flood of new reads.
 
     The agent's own work does not wait. `work` must not call `run_long`, which could deadlock.
     """

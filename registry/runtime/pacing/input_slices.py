@@ -14,10 +14,10 @@ from functools import partial
 
 from registry.runtime.fair_queue import FairQueue, Ticket
 from registry.runtime.pacing.admission import SLICE_S
-from registry.runtime.shares import CallerPath
+from registry.runtime.shares import FlowKey
 
 
-class InputTurns:
+class InputSlices:
     """Runs short steps for about `SLICE_S` per iteration of the event loop.
 
     No step is refused. The queue is bounded because each connection or lookup has at most one
@@ -30,19 +30,19 @@ class InputTurns:
         self._used_s = 0.0
         self._is_full = False
 
-    def call(self, caller: CallerPath, step: Callable[[], object]) -> Ticket | None:
+    def call(self, caller: FlowKey, step: Callable[[], object]) -> Ticket | None:
         """Call `step` now and return None, or queue it if the port's time is used up."""
         if self._is_full:
             return self.defer(caller, step)
         self._measure(step)
         return None
 
-    def defer(self, caller: CallerPath, step: Callable[[], object]) -> Ticket:
+    def defer(self, caller: FlowKey, step: Callable[[], object]) -> Ticket:
         """Queue `step` behind the caller's other steps."""
         self._end_slice()
         return self._queue.add((caller,), partial(copy_context().run, step), step)
 
-    async def run[T](self, caller: CallerPath, step: Callable[[], T]) -> T:
+    async def run[T](self, caller: FlowKey, step: Callable[[], T]) -> T:
         """Like `call`, but wait for the result of `step`."""
         if not self._is_full:
             return self._measure(step)
@@ -85,4 +85,4 @@ def _resolve[T](result: asyncio.Future[T], step: Callable[[], T]) -> None:
             result.set_result(step())
         except Exception as error:
             result.set_exception(error)
-            del result  # as in `InputTurns.run`
+            del result  # as in `InputSlices.run`

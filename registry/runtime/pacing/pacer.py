@@ -43,7 +43,7 @@ class Pacer:
             while True:
                 while self._used_s >= SLICE_S:
                     try:
-                        yield from self._turn(rank)
+                        yield from self._next_slice(rank)
                     except asyncio.CancelledError as cancellation:
                         # Pace cancellations too: a read that times out still has to build its
                         # response.
@@ -63,10 +63,10 @@ class Pacer:
                 except (Exception, asyncio.CancelledError) as thrown:
                     error = thrown
 
-    def _turn(self, rank: int) -> asyncio.Future[None]:
-        turn = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, (rank, next(self._ranks), turn))
-        return turn
+    def _next_slice(self, rank: int) -> asyncio.Future[None]:
+        waiter = asyncio.get_running_loop().create_future()
+        heapq.heappush(self._waiting, (rank, next(self._ranks), waiter))
+        return waiter
 
     def _schedule_refill(self) -> None:
         if not self._is_refill_due:
@@ -77,7 +77,7 @@ class Pacer:
         self._used_s = 0.0
         self._is_refill_due = False
         for _ in range(min(_WOKEN_MAX, len(self._waiting))):
-            if not (turn := heapq.heappop(self._waiting)[-1]).done():
-                turn.set_result(None)
+            if not (waiter := heapq.heappop(self._waiting)[-1]).done():
+                waiter.set_result(None)
         if self._waiting:
             self._schedule_refill()

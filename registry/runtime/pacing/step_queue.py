@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Turn
+from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Waiter
 from registry.runtime.shares import current_caller
 
 #: Smaller steps may overtake a waiting step for up to `size / _BYTES_PER_S` seconds.
@@ -32,8 +32,8 @@ _waiting: WeakKeyDictionary[asyncio.AbstractEventLoop, dict[tuple[int, float], F
 _waiting = WeakKeyDictionary()
 
 
-def call_in_turn(size_bytes: int, step: _Step) -> None:
-    """Call `step` now, or when it is its turn."""
+def call_in_slice(size_bytes: int, step: _Step) -> None:
+    """Call `step` now, or when it gets a time slice."""
     loop = asyncio.get_running_loop()
     if loop in _waiting:
         _queue(loop, size_bytes, math.inf).add((current_caller.get(),), step, step)
@@ -42,8 +42,8 @@ def call_in_turn(size_bytes: int, step: _Step) -> None:
         _run(loop, step)
 
 
-async def take_turn(size_bytes: int, *, may_refuse: bool = False) -> None:
-    """Return when it is the caller's turn. The turn lasts until the caller waits again.
+async def wait_for_slice(size_bytes: int, *, may_refuse: bool = False) -> None:
+    """Return when it is the caller's time slice. The slice lasts until the caller waits again.
 
     Pass `may_refuse` only if the request has had no effect yet. Under overload it then raises
     `WaitedTooLong`.
@@ -51,9 +51,9 @@ async def take_turn(size_bytes: int, *, may_refuse: bool = False) -> None:
     loop = asyncio.get_running_loop()
     if loop in _waiting:
         queue = _queue(loop, size_bytes, WAIT_S_MAX if may_refuse else math.inf)
-        await Turn(queue, (current_caller.get(),)).wait()
+        await Waiter(queue, (current_caller.get(),)).wait()
     else:
-        call_in_turn(size_bytes, lambda: None)
+        call_in_slice(size_bytes, lambda: None)
 
 
 def _queue(loop: asyncio.AbstractEventLoop, size_bytes: int, wait_s_max: float) -> FairQueue:

@@ -354,7 +354,7 @@ class Autopilot:
         self._explain_learners(inputs)
         servers = tuple(self._server_health(inputs, s) for s in inputs.configuration.servers)
         is_healthy_all = bool(servers) and all(server.healthy for server in servers)
-        tolerance = failure_tolerance(servers, inputs.configuration.era.engine)
+        tolerance = failure_tolerance(servers, inputs.configuration.log_generation.engine)
         return AutopilotReport(is_healthy_all and not lacks_voter(inputs), tolerance, servers)
 
     def _update_health(self, inputs: AutopilotInput) -> None:

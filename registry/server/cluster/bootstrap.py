@@ -39,7 +39,7 @@ import msgspec
 
 from registry.calls.cluster import PeersAnswer
 from registry.errors import RegistryError, Rejected, Unavailable
-from registry.raft.messages import Configuration, Era, Peer, VotingRole
+from registry.raft.messages import Configuration, LogGeneration, Peer, VotingRole
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.cluster.seed import SEED_TERM, is_seeded
 from registry.server.consensus import ClusterConsensus
@@ -194,12 +194,14 @@ def _decide_as_only_voter(
                 f"{server.name} has a cluster, so -bootstrap starts no other, but it does not "
                 f"answer at {server.rpc_address}"
             )
-    if rival := next((server for server in others if server.bootstrap), None):
+    if other := next((server for server in others if server.bootstrap), None):
         return Conflict(
-            f"both {rival.name} and this server have -bootstrap or -bootstrap-expect=1; remove "
+            f"both {other.name} and this server have -bootstrap or -bootstrap-expect=1; remove "
             "that flag from all servers but one"
         )
-    return Create(Configuration((Peer(own.id, own.rpc_address),), era=Era(engine=engine)))
+    return Create(
+        Configuration((Peer(own.id, own.rpc_address),), log_generation=LogGeneration(engine=engine))
+    )
 
 
 def _decide_alone(
@@ -229,7 +231,7 @@ def _decide_alone(
             return Wait(f"{server.name} has already voted in an election")
         if answer.candidates != ours:
             return Wait(f"{server.name} has a different list of servers than this server")
-    return Create(Configuration(ours, era=Era(engine=engine)))
+    return Create(Configuration(ours, log_generation=LogGeneration(engine=engine)))
 
 
 def is_former(own_id: str, run_id: str, answers: Collection[PeersAnswer]) -> bool:

@@ -70,7 +70,7 @@ class LeftOutCheck(Inquiry):
         configuration = self.consensus.configuration
         others = set(voter_ids(configuration)) - {self.consensus.server_id}
         #: Whether this server may still turn out to be left out.
-        self.is_starting = bool(others) and not configuration.era.engine
+        self.is_starting = bool(others) and not configuration.log_generation.engine
         #: Set once this server may take part in consensus and gossip.
         self.may_run = asyncio.Event()
         if not self.is_starting:

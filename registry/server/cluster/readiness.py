@@ -37,7 +37,7 @@ STORE_S = 0.5
 _NO_ENGINE = "cannot use the log engine"
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class StopDecision(msgspec.Struct, frozen=True):
     """Whether an agent can stop. `warnings` do not change the answer."""
 
     ok: bool
@@ -94,15 +94,15 @@ class ReadinessProbe(msgspec.Struct, frozen=True):
 
 def judge(
     report: AutopilotReport, stopping: ServerHealth, findings: Sequence[Finding] = ()
-) -> Verdict:
+) -> StopDecision:
     """Return whether enough voters could go on without this server."""
     name = _name(stopping)
     if not stopping.voter:
-        return Verdict(True, (f"{name} has no vote, so writes do not depend on it.",))
+        return StopDecision(True, (f"{name} has no vote, so writes do not depend on it.",))
     voters = [each for each in report.servers if each.voter]
     others = [each for each in voters if each is not stopping]
     if not others:
-        return Verdict(False, (f"{name} is the only voter, so writes stop until it is back.",))
+        return StopDecision(False, (f"{name} is the only voter, so writes stop until it is back.",))
     ready = [each for each in others if not _problem(report, each)]
     problems = [f"{_name(each)} {_problem(report, each)}." for each in others if each not in ready]
     left = 0  # the most votes that any remaining server could get
@@ -116,14 +116,14 @@ def judge(
         f"Without {name}, {left} of {len(voters)} voters would be available; writes need {needed}."
     )
     if left < needed:
-        return Verdict(False, (count, *problems))
+        return StopDecision(False, (count, *problems))
     if alone := tuple(_passed_alone(name, set(map(_name, ready)), findings)):
-        return Verdict(False, (*alone, *problems))
+        return StopDecision(False, (*alone, *problems))
     leads = (
         [f"{name} is the leader. It hands over leadership on SIGTERM."] if stopping.leader else []
     )
     warnings = dict.fromkeys(text for each in others for text in each.condition.warnings)
-    return Verdict(True, (count, *leads), (*problems, *warnings))
+    return StopDecision(True, (count, *leads), (*problems, *warnings))
 
 
 def _passed_alone(name: str, others: set[str], findings: Sequence[Finding]) -> Iterator[str]:

@@ -158,7 +158,9 @@ def succession_command(
     would end its sessions.
     """
     is_server = server_of(member) is not None and member.status is MemberStatus.ALIVE
-    node = get_node(reader, member.name) if is_server and configuration.era.name else None
+    node = (
+        get_node(reader, member.name) if is_server and configuration.log_generation.name else None
+    )
     if node is None or not _has_other_id(node, member) or find_server(configuration, node.id):
         return None
     if get_service(reader, node.node, SERVER_SERVICE) is None:
@@ -511,7 +513,7 @@ class Reconciler:
 
         `missing` is the number of clients in the catalog if the pool has none, else 0.
         """
-        if not missing or not self.consensus.configuration.era.name:
+        if not missing or not self.consensus.configuration.log_generation.name:
             self._no_client_since = None
             return False
         if self._no_client_since is None:
@@ -526,7 +528,7 @@ class Reconciler:
 
     def grace_s(self, nodes: Iterable[str]) -> dict[str, float]:
         """On a log engine, return extra session time for nodes that gossip does not list yet."""
-        if not self.consensus.configuration.era.name:
+        if not self.consensus.configuration.log_generation.name:
             return {}
         known = {fold(member.name) for member in self.pool.members()}
         reader = self.machine.reader

@@ -37,8 +37,8 @@ from registry.errors import ConfigError, InvalidText, StorageError
 from registry.raft.membership import new_cluster_id
 from registry.raft.messages import (
     Configuration,
-    Era,
     HardState,
+    LogGeneration,
     Peer,
     SnapshotMeta,
     VotingRole,
@@ -252,7 +252,7 @@ def _recover(
     former_id = log.last_used_cluster_id(machine.applied_index)
     # Apply all entries on disk. Which ones are committed can no longer be found out.
     index = log.last_index()
-    if log.configuration.era.number > log.era.number:
+    if log.configuration.log_generation.number > log.log_generation.number:
         # Stop at the seal of a migration: only no-ops follow it, and their indexes will be reused.
         index = log.configuration.index
     while (applied := machine.applied_index) < index:
@@ -264,14 +264,14 @@ def _recover(
         id=RECOVERED,
         index=index,
         term=term,
-        configuration=Configuration(servers, index, Era(log.era.number)),
+        configuration=Configuration(servers, index, LogGeneration(log.log_generation.number)),
     )
     cluster_id = new_cluster_id(servers, former_id)
     recovered = ServerIdentity(identity.server_id, cluster_id)
-    left = LeftLog(log.era, identity.cluster_id, index)
+    left = LeftLog(log.log_generation, identity.cluster_id, index)
     # Start a new term with no vote cast, which voids any election that was in progress.
     log.recover(meta, HardState(last_term + TERM_GAP), recovered, order, former_id)
-    if left.era.name:
+    if left.log_generation.name:
         log.note(EngineNotes(left_log=left))
     store.sync()
     logger.warning(

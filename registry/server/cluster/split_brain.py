@@ -1,4 +1,4 @@
-"""Pauses the writes of a leader while its cluster has another leader, a *rival* (R-60).
+"""Pauses the writes of a leader while its cluster has another leader: split brain (R-60).
 
 A manual recovery and the servers that it has left out can each elect a leader. No rule can tell
 which side the operator wants, so neither side stops: both refuse writes until one side is gone.
@@ -37,12 +37,13 @@ logger = logging.getLogger("registry.server.recovery")
 PAUSE_S: Final = 2.0
 ANSWER_S: Final = 2.0
 
-#: A rival counts for this long after its last answer, to outlast a lost answer or an election.
+#: Another leader counts for this long after its last answer, to outlast a lost answer or an
+#: election.
 MEMORY_S: Final = 5.0
 
 
 @dataclass(eq=False, kw_only=True)
-class Rivals:
+class SplitBrainGuard:
     """Looks for another leader while this server leads."""
 
     consensus: ClusterConsensus
@@ -106,12 +107,12 @@ class Rivals:
     async def _round(self) -> dict[str, PeersAnswer]:
         asked = self._originals()
         # A log engine admits only one leader, and a recovery always continues on Raft.
-        if self.consensus.is_leader and not self.consensus.configuration.era.engine:
+        if self.consensus.is_leader and not self.consensus.configuration.log_generation.engine:
             asked |= self._suspects()
         if self._has_met_original:  # the conflict outlasts a restart of the original
             asked |= self._named_by(self.other_side)
         answers = await self._ask_each(sorted(asked))
-        # The rival may have joined the other side later, and be known only there.
+        # The other leader may have joined the other side later, and be known only there.
         return answers | await self._ask_each(sorted(self._named_by(answers) - asked))
 
     def _named_by(self, answers: dict[str, PeersAnswer]) -> set[tuple[str, str]]:
@@ -164,7 +165,7 @@ class Rivals:
         return {each for each in found if each[0] not in ids and each[1] not in addresses}
 
     async def _ask_one(self, server: tuple[str, str]) -> PeersAnswer | None:
-        """Note a rival or an original. Returns the server's answer if it is on another side."""
+        """Note another leader or an original. Returns the answer of a server on another side."""
         server_id, address = server
         try:
             async with asyncio.timeout(ANSWER_S):
@@ -181,7 +182,7 @@ class Rivals:
         return answer
 
     def _note(self, conflict: str, *, is_cause: bool = True) -> None:
-        """Record a conflict. One with an original explains more, so a rival does not replace it."""
+        """Record a conflict. One with an original explains more, so no other replaces it."""
         self._heard_at_s = time.monotonic()
         is_new = not self.conflict
         if is_cause or not self._has_met_original:

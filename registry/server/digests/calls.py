@@ -5,7 +5,7 @@ from typing import Final
 import msgspec
 
 from registry.calls.base import Call, LeaderCall
-from registry.server.digests.results import Comparison, Findings, ServerVerdict
+from registry.server.digests.results import Comparison, ComparisonResults, ServerStatus
 from registry.state.acl.declarations import needs
 
 #: How long a call waits for long work before it answers with the progress.
@@ -21,7 +21,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 class ComparisonReport(msgspec.Struct, frozen=True):
     last: Comparison
-    servers: list[ServerVerdict]
+    servers: list[ServerStatus]
     running: Progress | None = None
 
 
@@ -68,8 +68,8 @@ class DigestCall(Call[DigestAnswer], frozen=True, array_like=True):
     id: str
 
 
-class FindingsCall(Call[Findings], frozen=True, array_like=True):
-    """Asks a server for its stored comparison results (`Findings`).
+class ResultsCall(Call[ComparisonResults], frozen=True, array_like=True):
+    """Asks a server for its stored comparison results (`ComparisonResults`).
 
     If `source_id` is set, the server first fetches and merges the results of that server.
 

@@ -31,16 +31,16 @@ from registry.server.digests.calls import (
     ComparisonReport,
     DigestAnswer,
     DigestCall,
-    FindingsCall,
     Progress,
     ReportCall,
+    ResultsCall,
 )
 from registry.server.digests.local import LocalDigests
 from registry.server.digests.results import (
     Comparison,
+    ComparisonResults,
     Digests,
-    Findings,
-    ServerVerdict,
+    ServerStatus,
     judge,
     merge,
     verdicts,
@@ -61,8 +61,8 @@ PAUSE_MIN_S = 60.0
 #: A server is left out of a comparison if it lags this long, or makes no progress for this long.
 LAG_MAX_S, STALL_MAX_S = 15.0, 60.0
 
-#: Time limits of a `DigestCall` and of a `FindingsCall`. `registry status` waits for a
-#: `FindingsCall`.
+#: Time limits of a `DigestCall` and of a `ResultsCall`. `registry status` waits for a
+#: `ResultsCall`.
 _DIGEST_S: Final = WAIT_S + 8.0
 _EXCHANGE_S: Final = 1.0
 
@@ -94,10 +94,10 @@ class Comparer:
     on_failure: Callable[[Exception], None]
 
     def __post_init__(self) -> None:
-        self._known = Findings()
+        self._known = ComparisonResults()
         try:
             if (raw := self.store.get(_FINDINGS_KEY)) is not None:
-                self._known = msgspec.msgpack.decode(raw, type=Findings)
+                self._known = msgspec.msgpack.decode(raw, type=ComparisonResults)
         except msgspec.DecodeError, UnicodeDecodeError:
             logger.warning("the stored result of the last comparison is damaged; ignoring it")
         self._run: _Run | None = None
@@ -109,10 +109,10 @@ class Comparer:
             ReportCall: self._answer_report,
             CompareCall: self._answer_compare,
             DigestCall: self._answer_digest,
-            FindingsCall: self._answer_findings,
+            ResultsCall: self._answer_findings,
         }
 
-    def verdicts(self) -> list[ServerVerdict]:
+    def verdicts(self) -> list[ServerStatus]:
         """Return for each server whether its state was found equal, different, or not compared."""
         names = {each: self.consensus.name_of(each) for each in self._server_ids()}
         return verdicts(self._known, names)
@@ -220,23 +220,23 @@ class Comparer:
     async def _answer_digest(self, call: DigestCall) -> DigestAnswer:
         return await self.local.answer(call.id)
 
-    async def _answer_findings(self, call: FindingsCall) -> Findings:
+    async def _answer_findings(self, call: ResultsCall) -> ComparisonResults:
         if call.source_id in self._other_ids():
-            fetch = partial(self._learn_from, [call.source_id], FindingsCall())
+            fetch = partial(self._learn_from, [call.source_id], ResultsCall())
             await self._exchanges.queued(call.source_id, fetch)
         return self._known
 
     async def _exchange(self, source_id: str = "") -> None:
-        await self._learn_from(self._other_ids(), FindingsCall(source_id))
+        await self._learn_from(self._other_ids(), ResultsCall(source_id))
 
-    async def _learn_from(self, server_ids: list[str], call: FindingsCall) -> None:
+    async def _learn_from(self, server_ids: list[str], call: ResultsCall) -> None:
         """Fetch the comparison results of these servers, and merge those that arrive in time."""
         answers = await self.peers.ask_each(server_ids, call, limit_s=_EXCHANGE_S, token=self.token)
         for answer in answers.values():
             if not isinstance(answer, RegistryError):
                 self._learn(answer)
 
-    def _learn(self, findings: Findings) -> None:
+    def _learn(self, findings: ComparisonResults) -> None:
         """Merge comparison results into ours, store them, and log the changes."""
         before, self._known = self._known, merge(self._known, findings, self._server_ids())
         if self._known == before:

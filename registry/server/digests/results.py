@@ -35,7 +35,7 @@ class Comparison(msgspec.Struct, frozen=True, order=True):
     at_ms: int = 0
 
 
-class Finding(msgspec.Struct, frozen=True):
+class ServerResult(msgspec.Struct, frozen=True):
     """The result of a server's last comparison. If `tables` is empty, the server was equal."""
 
     comparison: Comparison
@@ -45,16 +45,16 @@ class Finding(msgspec.Struct, frozen=True):
     has_majority: bool = True
 
 
-class Findings(msgspec.Struct, frozen=True):
+class ComparisonResults(msgspec.Struct, frozen=True):
     """What a server knows of all comparisons. The keys are the ids of servers."""
 
     last: Comparison = Comparison()
     #: Server id -> why the last comparison could not check that server.
     reasons: dict[str, str] = {}
-    servers: dict[str, Finding] = {}
+    servers: dict[str, ServerResult] = {}
 
 
-class ServerVerdict(msgspec.Struct, frozen=True):
+class ServerStatus(msgspec.Struct, frozen=True):
     """One server in a report. A difference stays until a comparison finds the server equal."""
 
     id: str
@@ -62,12 +62,12 @@ class ServerVerdict(msgspec.Struct, frozen=True):
     status: Literal["equal", "different", "not-compared"]
     #: Why the last comparison proves nothing about the server, or "".
     reason: str
-    finding: Finding
+    finding: ServerResult
 
 
 def judge(
-    known: Findings, comparison: Comparison, answers: Mapping[str, Digests | str]
-) -> Findings:
+    known: ComparisonResults, comparison: Comparison, answers: Mapping[str, Digests | str]
+) -> ComparisonResults:
     """Add a comparison to `known`. `answers` maps each server to its digests or an error text."""
     reasons = {server: each for server, each in answers.items() if isinstance(each, str)}
     digests = {server: each for server, each in answers.items() if not isinstance(each, str)}
@@ -87,41 +87,43 @@ def judge(
     for server, tables in outvoted.items():
         before = found.get(server)
         if tables:
-            found[server] = Finding(comparison, tuple(sorted(tables + disputed)))
+            found[server] = ServerResult(comparison, tuple(sorted(tables + disputed)))
         elif disputed:
             was_outvoted = before is not None and bool(before.tables) and before.has_majority
             if not was_outvoted:  # keep an earlier finding that a majority supported
-                found[server] = Finding(comparison, tuple(disputed), has_majority=False)
+                found[server] = ServerResult(comparison, tuple(disputed), has_majority=False)
         elif len(digests) >= needed:
-            found[server] = Finding(comparison)
+            found[server] = ServerResult(comparison)
         else:
             reasons[server] = TOO_FEW
-    return Findings(comparison, reasons, found)
+    return ComparisonResults(comparison, reasons, found)
 
 
-def merge(ours: Findings, theirs: Findings, server_ids: Collection[str]) -> Findings:
+def merge(
+    ours: ComparisonResults, theirs: ComparisonResults, server_ids: Collection[str]
+) -> ComparisonResults:
     """Merge two sets of findings, keeping the newer comparison and each server's newer finding."""
     later = max(ours, theirs, key=lambda each: each.last)
     servers = {}
     for server in server_ids:
         if found := [each.servers[server] for each in (ours, theirs) if server in each.servers]:
             servers[server] = max(found, key=lambda each: each.comparison)
-    return Findings(later.last, later.reasons, servers)
+    return ComparisonResults(later.last, later.reasons, servers)
 
 
-def verdicts(known: Findings, names: Mapping[str, str]) -> list[ServerVerdict]:
+def verdicts(known: ComparisonResults, names: Mapping[str, str]) -> list[ServerStatus]:
     """Return each server's comparison status, sorted by name. `names` maps server ids to names."""
-    nothing = Finding(Comparison())
+    nothing = ServerResult(Comparison())
     if len(names) == 1:
-        return [ServerVerdict(*each, "not-compared", ALONE, nothing) for each in names.items()]
+        return [ServerStatus(*each, "not-compared", ALONE, nothing) for each in names.items()]
     found = []
     for server, name in sorted(names.items(), key=lambda each: each[1]):
         finding = known.servers.get(server, nothing)
         reason = known.reasons.get(server, "")
         if finding.tables:
-            found.append(ServerVerdict(server, name, "different", reason, finding))
+            found.append(ServerStatus(server, name, "different", reason, finding))
         elif finding is not nothing and finding.comparison == known.last:
-            found.append(ServerVerdict(server, name, "equal", "", finding))
+            found.append(ServerStatus(server, name, "equal", "", finding))
         else:
-            found.append(ServerVerdict(server, name, "not-compared", reason or NOT_YET, finding))
+            found.append(ServerStatus(server, name, "not-compared", reason or NOT_YET, finding))
     return found

@@ -17,12 +17,12 @@ from registry.calls.syncs import SyncReportCall
 from registry.errors import RemoteProtocolError
 from registry.rpc.connection import Connection
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import VITAL_BYTES_MAX, CallBudget, Urgency, current_caller
+from registry.runtime.shares import HIGH_PRIORITY_BYTES_MAX, CallBudget, Priority, current_caller
 from registry.state.base import Command, Query
 
 #: The calls, commands and queries that get priority under load. Token lookups are among them,
 #: because a session renewal may need a lookup.
-VITAL: Final = frozenset(
+HIGH_PRIORITY_CALLS: Final = frozenset(
     (
         "facts",
         "ready",
@@ -50,23 +50,25 @@ class FairTarget:
     budget: CallBudget
 
     async def call(self, method: str, body: bytes) -> bytes:
-        urgency, kind = classify(method, body)
-        send = partial(self.connection.call, method, body, is_long_poll=urgency is Urgency.BLOCKING)
-        return await self.budget.run(len(body), send, urgency, kind)
+        priority, kind = classify(method, body)
+        send = partial(
+            self.connection.call, method, body, is_long_poll=priority is Priority.BLOCKING
+        )
+        return await self.budget.run(len(body), send, priority, kind)
 
 
-async def continue_in_turn(request: Command | Query) -> None:
+async def continue_in_slice(request: Command | Query) -> None:
     """Queue a request again after it has waited for consensus, so that many such requests do not
     all resume at once. Raises `WaitedTooLong`."""
     if caller := current_caller.get():
         tag = request.__struct_config__.tag
-        lane = running_lanes()[Urgency.VITAL if tag in VITAL else Urgency.USUAL]
-        await lane.take_turn((caller, type(request)))
+        lane = running_lanes()[Priority.HIGH if tag in HIGH_PRIORITY_CALLS else Priority.NORMAL]
+        await lane.wait_for_slice((caller, type(request)))
 
 
-def classify(method: str, body: bytes) -> tuple[Urgency, str]:
+def classify(method: str, body: bytes) -> tuple[Priority, str]:
     """Return the urgency and kind of a message, unwrapping any token or relay envelope."""
-    is_small = len(body) <= VITAL_BYTES_MAX
+    is_small = len(body) <= HIGH_PRIORITY_BYTES_MAX
     try:
         if method == RelayCall.method:
             relay = RelayCall.from_body(body)
@@ -76,15 +78,15 @@ def classify(method: str, body: bytes) -> tuple[Urgency, str]:
             envelope = decode(body, TokenEnvelope)
             method, body = envelope.method, envelope.body
         if method in (NEXT, SyncReportCall.method):
-            return Urgency.BLOCKING, method
+            return Priority.BLOCKING, method
         if method == READ:
             read = decode(body, ReadCall)
             if read.options.min_index:
-                return Urgency.BLOCKING, method
+                return Priority.BLOCKING, method
             if is_small:
                 method = decode(read.query, _Tagged).type
         elif method == WRITE and is_small:
             method = decode(decode(body, WriteCall).command, _Tagged).type
     except RemoteProtocolError:
-        return Urgency.USUAL, ""  # malformed: the handler will report it
-    return Urgency.VITAL if is_small and method in VITAL else Urgency.USUAL, method
+        return Priority.NORMAL, ""  # malformed: the handler will report it
+    return Priority.HIGH if is_small and method in HIGH_PRIORITY_CALLS else Priority.NORMAL, method

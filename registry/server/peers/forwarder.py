@@ -86,7 +86,7 @@ class Hold:
 
 
 @dataclass(eq=False)
-class Forwarding:
+class Forwarder:
     """Sends the requests of one server to the leader."""
 
     consensus: Consensus

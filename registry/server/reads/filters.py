@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast, get_args, get_origin, ge
 import msgspec
 
 from registry.runtime.pacing.admission import run_long
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 from registry.state.regexp import (
     MEMORY_MAX,
     PatternError,
@@ -266,7 +266,7 @@ async def compile_soon(expression: str, kind: type) -> CompiledFilter:
         loop = asyncio.get_running_loop()
         tree = await run_long("filter", lambda: loop.run_in_executor(_creator, _parsed, expression))
     # Compiling a regular expression blocks the event loop, so queue behind other heavy work.
-    await take_turn(len(expression))
+    await wait_for_slice(len(expression))
     return compile_expression(expression, kind, tree=tree)
 
 

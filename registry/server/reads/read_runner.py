@@ -38,7 +38,7 @@ from registry.server.acl.mixed_cluster import MIXED_MODES, AclModeCheck
 from registry.server.catalog_completeness import CatalogCompleteness
 from registry.server.consensus import Consensus
 from registry.server.long_reads import FirstSlice, TakesLong, answer_listing, answer_on_snapshot
-from registry.server.peers.fair_calls import continue_in_turn
+from registry.server.peers.fair_calls import continue_in_slice
 from registry.server.reads.catalog_lists import CheckLists, InstanceList, NodeList, ServiceList
 from registry.server.reads.decision import Facts, Step, decide
 from registry.server.reads.folder_listings import FolderListings
@@ -378,7 +378,7 @@ class Reads:
             case Step.WAIT_FOR_BARRIER:
                 mode = await self.read_barrier(options)
                 if mode == "consistent" and not options.min_index:
-                    await continue_in_turn(query)
+                    await continue_in_slice(query)
                 return mode
             case Step.WAIT_FOR_TOKEN:
                 assert self._access is not None

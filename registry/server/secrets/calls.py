@@ -10,7 +10,7 @@ from registry.state.acl.declarations import needs
 from registry.storage.store import Reader
 
 #: How long a server may take to try its keys: a little more than a key service's limit of 5 s.
-TRIAL_S: Final = 6.0
+DRY_RUN_S: Final = 6.0
 
 
 class NeededKey(msgspec.Struct):
@@ -64,7 +64,7 @@ class KeyReportCall(LeaderCall[KeyReport], frozen=True, array_like=True):
     in `of_snapshot`."""
 
     method = "secrets-keys"
-    takes_s = 10 * TRIAL_S  # longer, because the call may scan the whole store
+    takes_s = 10 * DRY_RUN_S  # longer, because the call may scan the whole store
 
     of_snapshot: list[NeededKey] | None = None
 

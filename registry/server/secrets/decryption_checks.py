@@ -14,7 +14,7 @@ from registry.server.consensus import ClusterConsensus
 from registry.server.host import ReplicatedState
 from registry.server.peers.peers import Peers
 from registry.server.secrets.calls import (
-    TRIAL_S,
+    DRY_RUN_S,
     KeyReport,
     KeyReportCall,
     NeededKey,
@@ -30,7 +30,7 @@ logger = logging.getLogger("registry.server.secrets")
 _NO_ACL = "secrets need access control; set acl.enabled and secrets.key_file"
 
 
-class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
+class DecryptionChecks(msgspec.Struct, frozen=True, kw_only=True):
     """Finds out whether this server and the others can decrypt the stored secrets."""
 
     consensus: ClusterConsensus
@@ -77,7 +77,7 @@ class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
         needed = call.of_snapshot
         if needed is None:
             needed = await self.census.needed(recount=True)
-        return KeyReport(needed, await self.ask_all(needed, TRIAL_S))
+        return KeyReport(needed, await self.ask_all(needed, DRY_RUN_S))
 
     async def ask_all(self, needed: list[NeededKey], limit_s: float) -> list[ServerKeys]:
         server_ids = [each.id for each in self.consensus.configuration.servers]
@@ -87,7 +87,7 @@ class KeyTrials(msgspec.Struct, frozen=True, kw_only=True):
         return voter_ids(self.consensus.configuration)
 
     async def _ask(
-        self, server_ids: Iterable[str], call: TryKeysCall, limit_s: float = TRIAL_S
+        self, server_ids: Iterable[str], call: TryKeysCall, limit_s: float = DRY_RUN_S
     ) -> list[ServerKeys]:
         answers = await self.peers.ask_each(
             server_ids, call, limit_s=limit_s, token=self.token, here=self._try_keys

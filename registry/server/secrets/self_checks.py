@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from registry.server.secrets.decryption_checks import KeyTrials
+from registry.server.secrets.decryption_checks import DecryptionChecks
 from registry.values.findings import Finding
 
 #: Time limit for each server. A slower server is left out here, and reported by another check.
 _ANSWER_S: Final = 1.5
 
 
-async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
+async def undecryptable(trials: DecryptionChecks, node: str) -> list[Finding]:
     """Report the secrets keys that the state needs but this server lacks."""
     if not (await trials.own_keys(await trials.census.recently_needed())).missing:
         return []
@@ -26,7 +26,7 @@ async def undecryptable(trials: KeyTrials, node: str) -> list[Finding]:
     ]
 
 
-async def unshared_keys(trials: KeyTrials) -> list[Finding]:
+async def unshared_keys(trials: DecryptionChecks) -> list[Finding]:
     """Report servers that could not decrypt the secrets that another server would write."""
     if trials.keeper is None:
         return []

@@ -21,7 +21,7 @@ from registry.acl.filtered_results import is_anonymous
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, PermissionDenied, RegistryError
 from registry.runtime.pacing.backlog import Backlog
-from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
+from registry.runtime.shares import Budget, Claim, FlowKey, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reads.read_runner import Reads
@@ -35,10 +35,10 @@ from registry.values.telemetry.recorder import Recorder
 logger = logging.getLogger("registry.server")
 
 #: How many results may be updated per loop iteration. Most updates take less than a millisecond.
-_TURNS_PER_ITERATION: Final = 4
+_SLICES_PER_ITERATION: Final = 4
 #: Updating a result runs its query once for each distinct set of token rules. It yields to the
 #: event loop only after this time, so an agent usually gets all its updates in one answer.
-_TURN_S: Final = 0.005
+_SLICE_S: Final = 0.005
 
 #: After a result is updated, the next update waits as long as this one took, plus a time for each
 #: subscribed view, within these limits. So a busy result cannot take over the server.
@@ -51,7 +51,7 @@ _RESULT_BYTES, _AUDIENCE_BYTES, _ROW_BYTES = 2048, 1536, 48
 
 
 class Follower(Protocol):
-    caller: CallerPath
+    caller: FlowKey
 
     def notify(self) -> None:
         """Called after the result was read again, whether or not it has changed."""
@@ -85,7 +85,7 @@ class SharedResult:
     #: Set to end an expensive query's extra pause, because a new subscriber waits for its rows.
     is_awaited: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def callers(self) -> Iterator[CallerPath]:
+    def callers(self) -> Iterator[FlowKey]:
         return (each.caller for audience in self.audiences.values() for each in audience.followers)
 
 
@@ -139,8 +139,8 @@ class SharedResults:
         self._recorder = recorder
         self._results: dict[bytes, SharedResult] = {}
         self._by_topic = TopicIndex(self._touch)
-        self._outdated = Backlog(self._start, _TURNS_PER_ITERATION)
-        self._turns = Backlog(asyncio.Event.set, _TURNS_PER_ITERATION)
+        self._outdated = Backlog(self._start, _SLICES_PER_ITERATION)
+        self._slices = Backlog(asyncio.Event.set, _SLICES_PER_ITERATION)
         self._tasks: asyncio.TaskGroup | None = None
         machine.topics.indexes.append(self._by_topic)
 
@@ -150,7 +150,7 @@ class SharedResults:
 
     async def run(self) -> None:
         async with task_group() as self._tasks:
-            self._tasks.create_task(self._turns.run())
+            self._tasks.create_task(self._slices.run())
             await self._outdated.run()
 
     def join(
@@ -193,7 +193,7 @@ class SharedResults:
             if result.task is not None:
                 result.task.cancel()
 
-    def _claim(self, caller: CallerPath, audiences: Iterable[Audience]) -> Claim:
+    def _claim(self, caller: FlowKey, audiences: Iterable[Audience]) -> Claim:
         """Reserve memory in the budget. If the reservation is evicted, the audiences' views end."""
         full = Overloaded("this server keeps too many results for views")
         return Claim(self._memory, caller, partial(_fail, audiences, full))
@@ -254,9 +254,9 @@ class SharedResults:
         diffs: _Diffs = {}
         began_s = time.perf_counter()
         for audience in due:
-            if time.perf_counter() - began_s > _TURN_S:
-                self._turns.add(turn := asyncio.Event(), result.callers())
-                await turn.wait()
+            if time.perf_counter() - began_s > _SLICE_S:
+                self._slices.add(waiter := asyncio.Event(), result.callers())
+                await waiter.wait()
                 began_s = time.perf_counter()
             if not audience.followers:
                 continue  # all followers have left meanwhile

@@ -14,7 +14,7 @@ from registry.server.acl.mixed_cluster import AclModeCheck
 from registry.server.acl.secondary import SecondaryAcl
 from registry.server.consensus import Consensus
 from registry.server.host import ReplicatedState
-from registry.server.peers.fair_calls import continue_in_turn
+from registry.server.peers.fair_calls import continue_in_slice
 from registry.server.writes.steps import Proceed, Write
 from registry.state.acl.rechecked import CheckedPermissions
 from registry.state.base import Command, ReadOptions
@@ -37,7 +37,7 @@ class Authorization(msgspec.Struct, frozen=True):
         if not self.consensus.try_lease_read():
             # A new leader may not have applied a revocation.
             await self.state.read_barrier(ReadOptions())
-            await continue_in_turn(write.command)
+            await continue_in_slice(write.command)
         command = write.command
         authorizer = self.authorizer
         if self.primary is not None and self.primary.is_for_primary(command):

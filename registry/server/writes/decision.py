@@ -15,7 +15,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     #: An operator has frozen the servers, and the command does not change the freeze.
     is_frozen: bool
     #: The cluster has another leader, and reads do not wait for the command.
-    has_rival: bool
+    has_split_brain: bool
     #: The cluster is not yet known to have `WRITING_LEVEL`.
     may_lack_writing_level: bool
     #: The command, or a field that it sets, was introduced after the first feature level.
@@ -36,7 +36,7 @@ def decide(facts: Facts) -> list[Step]:
     """Return the steps that come before the submission, in their order."""
     if facts.is_frozen:
         return [Step.REFUSE_AS_FROZEN]
-    if facts.has_rival:
+    if facts.has_split_brain:
         return [Step.REFUSE_AS_SPLIT]
     steps = []
     if facts.may_lack_writing_level:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from registry.errors import ServersFrozen, TwoLeaders
 from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
 from registry.server.clocks import LeaderClock
-from registry.server.cluster.split_brain import Rivals
+from registry.server.cluster.split_brain import SplitBrainGuard
 from registry.server.consensus import Consensus
 from registry.server.writes.decision import Facts, Step, decide
 from registry.server.writes.large_nodes import is_large, propose_in_groups
@@ -62,9 +62,9 @@ class Proposer:
         levels: FeatureLevels,
         clock: LeaderClock,
         recorder: Recorder,
-        rivals: Rivals,
+        split_brain: SplitBrainGuard,
     ) -> None:
-        self._rivals = rivals
+        self._split_brain = split_brain
         self._consensus = consensus
         self._machine = machine
         self._levels = levels
@@ -95,13 +95,13 @@ class Proposer:
         began_s = time.perf_counter()
         need = needed_level(command)
         if not isinstance(command, _FOR_READS):
-            await self._rivals.wait_for_first_round()
+            await self._split_brain.wait_for_first_round()
         for step in decide(self._facts(command, need)):
             match step:
                 case Step.REFUSE_AS_FROZEN:
                     raise ServersFrozen()
                 case Step.REFUSE_AS_SPLIT:
-                    raise TwoLeaders(self._rivals.conflict)
+                    raise TwoLeaders(self._split_brain.conflict)
                 case Step.REACH_WRITING_LEVEL:
                     await self.reach_writing_level()
                 case Step.CHECK_NEEDED_LEVEL:
@@ -129,7 +129,8 @@ class Proposer:
     def _facts(self, command: Command, need: Need) -> Facts:
         return Facts(
             is_frozen=self._machine.freeze.is_on and type(command) is not SetFreeze,
-            has_rival=bool(self._rivals.conflict) and not isinstance(command, _FOR_READS),
+            has_split_brain=bool(self._split_brain.conflict)
+            and not isinstance(command, _FOR_READS),
             may_lack_writing_level=not self._levels.has_writing_level,
             needs_level=need.level > 1,
             is_large=isinstance(command, _NODE_COMMANDS)

@@ -19,7 +19,7 @@ class Leaders(Check):
     def role_changed(self, server: Agent, change: RoleChange) -> None:
         if change.role is not RaftRole.LEADER:
             return
-        engine = server.driver.configuration.era.engine or "raft"
+        engine = server.driver.configuration.log_generation.engine or "raft"
         self.cluster.note(f"leader on {engine}", f"{server.name} term={change.term}")
         if change.term in self._leaders:
             other = self._leaders[change.term][0]

@@ -1,6 +1,6 @@
 """A leader's transfers and reads end with its term, and a follower deletes received snapshots."""
 
-from registry.raft.messages import TERMS_PER_ERA, AnyMessage, SnapshotChunk
+from registry.raft.messages import TERMS_PER_GENERATION, AnyMessage, SnapshotChunk
 from registry.raft.ready import RaftRole, RoleChange
 from simulation.checks.base import Check
 from simulation.cluster.agent import DATA_DIR, Agent
@@ -22,8 +22,11 @@ class Leftovers(Check):
     def sent(self, server: Agent, message: AnyMessage) -> None:
         if type(message) is SnapshotChunk:
             self._writers.setdefault(f"{DATA_DIR}/raft/snapshots/{message.meta.id}", server)
-            # A pre-candidate uses the first term of its era.
-            if message.term % TERMS_PER_ERA and self._leaders.get(message.term) is not server:
+            # A pre-candidate uses the first term of its log generation.
+            if (
+                message.term % TERMS_PER_GENERATION
+                and self._leaders.get(message.term) is not server
+            ):
                 detail = f"{server.name} sends a snapshot in term {message.term} of another leader"
                 self.cluster.fail("one leader", detail)
 

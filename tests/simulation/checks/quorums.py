@@ -47,8 +47,13 @@ class Quorums(Check):
             before.configuration.index > after.commit_index or after.commit_term != after.term
         ):
             self.cluster.fail("one change", f"{server.name} goes from {before} to {after}")
-        # A seal may be of an earlier term, and a server of the next era may report its commit.
-        if before.commit_index < after.commit_index != after.configuration.era.seal.index:
+        # A seal may be of an earlier term, and a server of the next log generation may report its
+        # commit.
+        if (
+            before.commit_index
+            < after.commit_index
+            != after.configuration.log_generation.seal.index
+        ):
             self._validate_commit(server, before, after)
 
     def _validate_commit(self, server: Agent, before: CoreState, after: CoreState) -> None:

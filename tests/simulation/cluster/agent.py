@@ -123,7 +123,9 @@ class Agent(Host):
     @property
     def _observers(self) -> Sequence[Check]:
         """Blank servers that replace a cluster first elect a leader in a log of their own."""
-        is_founding = self.cluster.has_lost_all_servers and not self.driver._log.era.number
+        is_founding = (
+            self.cluster.has_lost_all_servers and not self.driver._log.log_generation.number
+        )
         return () if is_founding else self.checks
 
     def keys_for_another_host(self) -> dict[str, Any]:

@@ -37,7 +37,7 @@ def core_state(driver: RaftDriver) -> CoreState:
 
 
 def is_on_raft(driver: RaftDriver) -> bool:
-    return not driver._state.core.config.era.name
+    return not driver._state.core.config.log_generation.name
 
 
 def has_lease(driver: RaftDriver, clock_s: float) -> bool:

@@ -36,13 +36,13 @@ async def missed_seal(cluster: Cluster) -> None:
     async with asyncio.TaskGroup() as group:
         migrating = group.create_task(cluster.put("/v1/operator/migrate?to=raft"))
         for _ in range(2000):  # the leader appends the seal only if all servers respond
-            if migrating.done() or not others[-1].driver.configuration.era.engine:
+            if migrating.done() or not others[-1].driver.configuration.log_generation.engine:
                 break
             await asyncio.sleep(0.0001)
         late.crash(loses_power=True)
     await cluster.put("/v1/kv/drill")
     max(others, key=lambda each: each.driver.is_leader).crash(loses_power=True)
-    if late.driver.configuration.era.engine:
+    if late.driver.configuration.log_generation.engine:
         cluster.note("seal missed", late.name)
     with cluster.engines.disturbed([late], Mishap.REFUSED, ""):  # the engine has the seal, too
         late.start()

@@ -85,9 +85,9 @@ def _log_that_all_have(cluster: Cluster) -> tuple[str, str]:
     """The key of the cluster's log in PostgreSQL if each server has all of it, else empty texts."""
     if cluster.lacks_disk or cluster.removals or not (leader := cluster.leader()):
         return "", ""
-    key = "postgres", leader.driver.configuration.era.name
+    key = "postgres", leader.driver.configuration.log_generation.name
     if (log := cluster.engines.primary.logs.get(key)) is None or log.end < 2:
         return "", ""
-    index = leader.driver.configuration.era.seal.index + log.end - 1
+    index = leader.driver.configuration.log_generation.seal.index + log.end - 1
     ends = {each.is_running and each.driver.durable_position.index for each in cluster.servers}
     return key if ends == {index} else ("", "")

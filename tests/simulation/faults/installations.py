@@ -136,7 +136,7 @@ def _replacements(cluster: Cluster) -> list[Agent]:
     model = cluster.servers[0]
     names = [f"new-{each.name}" for each in cluster.servers]
     keys = model.keys_for_another_host()
-    keys["log_engine"] = model.driver.configuration.era.engine
+    keys["log_engine"] = model.driver.configuration.log_generation.engine
     keys["retry_join"] = [*(each.name for each in cluster.agents), *names]
     return [Agent(cluster, name, f"10.0.8.{at}", keys) for at, name in enumerate(names, 1)]
 

@@ -28,19 +28,19 @@ async def broken_migration(cluster: Cluster) -> None:
         engines.engine_outage,
     )
 
-    def era() -> int:
-        return max(each.driver.configuration.era.number for each in cluster.servers)
+    def log_generation() -> int:
+        return max(each.driver.configuration.log_generation.number for each in cluster.servers)
 
-    before = era()
+    before = log_generation()
     async with asyncio.TaskGroup() as group:
         migrating = group.create_task(migration(cluster))
         for _ in range(200):  # an undisturbed migration takes a few milliseconds
             await asyncio.sleep(0.0003)
-            if era() > before:
+            if log_generation() > before:
                 cluster.note("fault at a seal")
                 for fault in cluster.rng.choices(faults, k=cluster.rng.randint(1, 2)):
                     group.create_task(fault(cluster))
-            if era() > before or migrating.done():
+            if log_generation() > before or migrating.done():
                 return
 
 
@@ -52,7 +52,9 @@ async def transfer(cluster: Cluster) -> None:
 async def move_to_engine(cluster: Cluster, *engines: str) -> None:
     """Bring a healed cluster to one of these engines, or to any, unless it is there."""
     engines = engines or ENGINES
-    if any(each.driver.configuration.era.engine not in engines for each in cluster.servers):
+    if any(
+        each.driver.configuration.log_generation.engine not in engines for each in cluster.servers
+    ):
         await cluster.put(f"/v1/operator/migrate?to={cluster.rng.choice(engines)}")
         await Recovery(cluster).verify()
 

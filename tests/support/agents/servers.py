@@ -13,7 +13,7 @@ from typing import Any
 
 from registry.agent.client_backend import ClientBackend
 from registry.hooks import ExternalLog
-from registry.raft.messages import Configuration, Era
+from registry.raft.messages import Configuration, LogGeneration
 from registry.raft.messages import Peer as RaftServer
 from registry.raft.shell.disk import ServerIdentity, bootstrap
 from registry.raft.shell.settings import RaftSettings
@@ -73,7 +73,7 @@ class LocalServer:
         self.limit: RequestLimit = lambda request, consistency, is_leader: None
         self.store = MemoryStore()
         me = servers[number]
-        first = Configuration(tuple(servers), era=Era(engine=first_engine))
+        first = Configuration(tuple(servers), log_generation=LogGeneration(engine=first_engine))
         bootstrap(self.store, first, ServerIdentity(me.id, cluster_id))
         self._hold_timeout_s = hold_timeout_s
         self._raft = raft

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.self_checks.dry_run_start import run_trial
+from registry.agent.self_checks.dry_run_start import dry_run_start
 from registry.agent.watches import failures
 from registry.app.validation import validate_paths
 from registry.errors import ConfigError
@@ -72,7 +72,7 @@ async def test_a_broken_plugin_fails_the_checks_before_a_restart(tmp_path: Path)
     host.write("ports", {"ports": dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))})
     folder = f"-plugin-dir={tmp_path}"
     arguments = [folder, f"-config-dir={host.files}"]
-    objection = (await run_trial("s1", arguments)).objection
+    objection = (await dry_run_start("s1", arguments)).objection
     assert objection.startswith("s1 would restart without the plugin team")
     assert "plugins.disable" in objection
     words = [sys.executable, "-m", "registry", "validate", "-quiet", folder, str(host.files)]
@@ -81,7 +81,7 @@ async def test_a_broken_plugin_fails_the_checks_before_a_restart(tmp_path: Path)
     assert (done.returncode, "gone_with_the_upgrade" in line) == (1, True)
 
     host.write("off", {"plugins": {"disable": ["team"]}})
-    assert (await run_trial("s1", arguments)).has_passed
+    assert (await dry_run_start("s1", arguments)).has_passed
     assert not validate_paths([host.files], "", [str(tmp_path)]).errors.found
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from registry.agent.self_checks.dry_run_start import run_trial
+from registry.agent.self_checks.dry_run_start import dry_run_start
 from registry.app.validation import validate_paths
 from registry.config.data_dir import HANDED_BACK_FILE
 from registry.errors import ConfigError
@@ -248,7 +248,7 @@ async def test_a_trial_start_misses_the_protection(host: Host) -> None:
     host.write(ACL)
     assert not await host.refusals(*SERVER)
     host.write("")
-    trial = await run_trial("s1", [*SERVER, f"-config-dir={host.files}"])
+    trial = await dry_run_start("s1", [*SERVER, f"-config-dir={host.files}"])
     assert "s1 would fail to restart, because of acl.enabled" in trial.objection
 
 

@@ -27,8 +27,8 @@ async def test_a_broken_dependency(
 ) -> None:
     (tmp_path / "rocksdict.py").write_text(source)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(dry_run_start, "TRIAL_S", limit_s)
-    trial = await dry_run_start.run_trial("a", ["-dev"])
+    monkeypatch.setattr(dry_run_start, "DRY_RUN_S", limit_s)
+    trial = await dry_run_start.dry_run_start("a", ["-dev"])
     assert reason in trial.objection
     assert "s3cret" not in trial.objection
 
@@ -55,7 +55,7 @@ async def test_a_file_that_the_start_must_write(
     ports = {"ports": dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))}
     file = tmp_path / "agent.json"
     file.write_text(json.dumps(ports | (audit if key == "audit.sink" else {key: path})))
-    trial = await dry_run_start.run_trial("a", ["-dev", f"-config-file={file}"])
+    trial = await dry_run_start.dry_run_start("a", ["-dev", f"-config-file={file}"])
     assert (trial.has_passed, f"because of {key}" in trial.objection) == (
         is_writable,
         not is_writable,
@@ -75,6 +75,6 @@ async def test_a_folder_that_the_start_must_write(
     socket = {"addresses": {"http": f"unix://{folder}/http"}}
     settings |= {key: f"{folder}/data"} if key == "data_dir" else socket
     (file := tmp_path / "agent.json").write_text(json.dumps(settings))
-    trial = await dry_run_start.run_trial("a", [f"-config-file={file}"])
+    trial = await dry_run_start.dry_run_start("a", [f"-config-file={file}"])
     assert trial.has_passed == (folder == ".")
     assert (f"because of {key}" in trial.objection) == (folder != ".")

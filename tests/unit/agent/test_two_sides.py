@@ -20,7 +20,7 @@ async def test_it_asks_its_own_servers_and_a_limited_number_of_others(
     ]
     server = Mock(members=Members(Mock(members=lambda: listed), "dc1", "s1", "s1"))
     server.driver.configuration.servers = [Peer(each, "127.0.0.1:2") for each in own]
-    server.rivals.other_side = {}
+    server.split_brain.other_side = {}
     server.peers.ask_each = AsyncMock(return_value={})
     assert await answers_of_two_sides(server) == {}
     ids = set(server.peers.ask_each.call_args.args[0])

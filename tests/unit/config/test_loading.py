@@ -22,7 +22,7 @@ from registry.config.loader import (
     load_flags,
     plugin_selection,
 )
-from registry.config.validation_report import Verdict
+from registry.config.validation_report import KeyStatus
 from registry.errors import ConfigError
 from registry.hooks import CheckType, DefinitionSource, WatchHandler, hookimpl
 from registry.plugins import Plugins
@@ -1070,7 +1070,7 @@ AGENT = {"data_dir": "/nowhere", "bind_addr": "127.0.0.1"}
 )
 def test_validate_and_the_agent_agree(tmp_path: Path, content: Any, reason: str) -> None:
     file = write(tmp_path / "a.json", content)
-    failing = (Verdict.FAILS, Verdict.FAILS_HERE)
+    failing = (KeyStatus.FAILS, KeyStatus.FAILS_HERE)
     found = [each for each in validate_paths([file]).findings if each.verdict in failing]
     outcomes = ["; ".join(f"{each.place}: {each.reason}" for each in found)]
     only_definitions = content and set(content) <= {"service", "check", "watches"}

@@ -12,7 +12,7 @@ from registry.app.validation import validate_paths
 from registry.builtins import FEATURES
 from registry.config.loader import load_config
 from registry.config.reload_plan import plan_reload
-from registry.config.validation_report import Verdict
+from registry.config.validation_report import KeyStatus
 from registry.errors import ConfigError
 from registry.testing.in_process import agent_in_process
 from registry.testing.ports import free_ports
@@ -125,7 +125,7 @@ def test_a_name_that_disables_nothing_is_a_warning(tmp_path: Path, name: str, te
     path = tmp_path / "a.hcl"
     path.write_text(f'plugins {{ disable = ["mesh", "{name}"] }}')
     findings, errors = validate_paths([path])
-    (found,) = [each for each in findings if each.verdict is Verdict.WARNING]
+    (found,) = [each for each in findings if each.verdict is KeyStatus.WARNING]
     assert (found.subject, found.place, errors.found) == ("plugins.disable", f"{path}:1", [])
     assert text in found.reason
 

@@ -12,13 +12,13 @@ import pytest
 
 from registry.errors import WaitedTooLong
 from registry.http.connections import protocol
-from registry.http.connections.admission import VITAL, flow_of, urgency_of
+from registry.http.connections.admission import HIGH_PRIORITY_PATHS, flow_of, priority_of
 from registry.http.server import HttpServer
 from registry.runtime import listener
 from registry.runtime.fair_queue import FairQueue, totals
 from registry.runtime.pacing import admission
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import Urgency, caller_at, has_written
+from registry.runtime.shares import Priority, caller_at, has_written
 from support.http_api.wire import connect
 from support.timing.waiting import until
 
@@ -32,7 +32,7 @@ Arrive = Callable[..., list[socket.socket]]
 @pytest.fixture
 async def queue(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> FairQueue:
     """Usual requests wait here until the test decides."""
-    lane = running_lanes()[Urgency.USUAL]
+    lane = running_lanes()[Priority.NORMAL]
     monkeypatch.setattr(lane, "_window", 0)
     monkeypatch.setattr(lane, "_activate", lambda: None)
     return lane._queue
@@ -68,7 +68,7 @@ async def test_a_flow_backs_off_after_a_refusal(
         await until(lambda: len(queue.tickets) == 2, seconds=30)
         queue.start_next()
         queue.start_next()
-    await until(lambda: not running_lanes()[Urgency.USUAL]._open, seconds=30)
+    await until(lambda: not running_lanes()[Priority.NORMAL]._open, seconds=30)
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ async def received(client: socket.socket) -> bytes:
 async def backing_off(queue: FairQueue, monkeypatch: pytest.MonkeyPatch) -> None:
     """The flow of `PUT` is at its limit."""
     monkeypatch.setattr(admission, "BACK_OFF_S", math.inf)
-    lane = running_lanes()[Urgency.USUAL]
+    lane = running_lanes()[Priority.NORMAL]
     flow = flow_of(caller_at("127.0.0.1"), "PUT", "/v1/kv/", b"", {})
     for _ in range(2):
         lane.enter(flow, pytest.fail, pytest.fail)
@@ -148,7 +148,7 @@ async def test_a_probe_overtakes_new_connections_that_wait_in_their_sockets(
     assert b" 200 " in await received(served)
     await server.stop()
     assert b" 429 " in await received(stopped)
-    assert not running_lanes()[Urgency.USUAL]._open
+    assert not running_lanes()[Priority.NORMAL]._open
 
 
 @pytest.mark.usefixtures("backing_off")
@@ -162,7 +162,7 @@ async def test_a_write_is_dropped_if_its_client_leaves_while_it_has_no_transport
     await until(lambda: bool(queue.tickets), seconds=30)
     assert not server.state.connections
     client.shutdown(socket.SHUT_WR)
-    running_lanes()[Urgency.USUAL]._window = 1
+    running_lanes()[Priority.NORMAL]._window = 1
     queue.start_next()
     assert (b" 200 " if is_half_close else b" 429 ") in await received(client)
 
@@ -240,9 +240,9 @@ async def test_429_is_only_for_a_request_without_effect(
 
 
 def test_costly_requests_cannot_choose_a_better_lane() -> None:
-    assert urgency_of("PUT", VITAL[-1], b"", 4000) is Urgency.VITAL
-    assert urgency_of("PUT", VITAL[-1], b"", 40000) is Urgency.USUAL
-    assert urgency_of("PUT", "/v1/txn", b"index=1", 0) is Urgency.USUAL
+    assert priority_of("PUT", HIGH_PRIORITY_PATHS[-1], b"", 4000) is Priority.HIGH
+    assert priority_of("PUT", HIGH_PRIORITY_PATHS[-1], b"", 40000) is Priority.NORMAL
+    assert priority_of("PUT", "/v1/txn", b"index=1", 0) is Priority.NORMAL
 
 
 async def test_a_consistent_read_takes_another_turn_after_its_quorum_round(

@@ -28,7 +28,7 @@ from registry.raft.messages import (
     Configuration,
     Entry,
     EntryKind,
-    Era,
+    LogGeneration,
     Peer,
     SnapshotChunk,
     SnapshotMeta,
@@ -866,10 +866,10 @@ class TestThreeServers:
             await until(lambda: behind.applied_index >= leader.commit_index, seconds=15)
             assert (trio.words(behind.server_id), ends) == (trio.words(leader.server_id), [])
 
-    async def test_the_snapshot_of_a_later_era_is_deleted(self, trio: Trio) -> None:
+    async def test_the_snapshot_of_a_later_generation_is_deleted(self, trio: Trio) -> None:
         driver, source = trio.drivers["a"], WordMachine(store := MemoryStore())
         source.apply([Entry(index=9, term=2, kind=EntryKind.COMMAND, data=b"x")])
-        later = msgspec.structs.replace(driver.configuration, era=Era(1))
+        later = msgspec.structs.replace(driver.configuration, log_generation=LogGeneration(1))
         snapshots = driver._parts.snapshots
         meta = SnapshotMeta("2-9-ab", 9, 2, later)
         meta = write_snapshot(snapshots, meta, source.dump(store.snapshot()))

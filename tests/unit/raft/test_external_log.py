@@ -26,10 +26,10 @@ from registry.raft.messages import (
     AppendRequest,
     Entry,
     EntryKind,
-    Era,
     HardState,
     HeartbeatReply,
     HeartbeatRequest,
+    LogGeneration,
     LogPosition,
     SnapshotMeta,
     TimeoutNow,
@@ -42,18 +42,20 @@ from support.consensus.raft_cores import configuration_of, log_of
 
 T = 20
 SEAL = 5
-ERA = Era(1, "engine", "log", LogPosition(2, SEAL))
-TERM = ERA.first_term + 1
+LOG_GENERATION = LogGeneration(1, "engine", "log", LogPosition(2, SEAL))
+TERM = LOG_GENERATION.first_term + 1
 
 
 class Bench:
     """One server of the voters a, b, c and the learner d, just after the seal."""
 
     def __init__(self, name: str = "a", *, quarantined: bool = False) -> None:
-        servers = replace(configuration_of(*"abc", learners="d", index=SEAL), era=ERA)
+        servers = replace(
+            configuration_of(*"abc", learners="d", index=SEAL), log_generation=LOG_GENERATION
+        )
         self.log = MemoryLog(base=SnapshotMeta("", SEAL, 2, servers))
-        config = RaftConfig(id=name, era=ERA)
-        state = HardState(ERA.first_term)
+        config = RaftConfig(id=name, log_generation=LOG_GENERATION)
+        state = HardState(LOG_GENERATION.first_term)
         rng = random.Random(1)
         self.core = ExternalLogCore(
             config, self.log, state, servers, SEAL, rng, quarantined=quarantined
@@ -321,7 +323,7 @@ def test_a_restarted_server_applies_its_log_without_the_engine() -> None:
 
 
 def relayed(bench: Bench, *data: bytes) -> list[bytes]:
-    """Receive the first entries of the era from the leader. Returns those that are applied."""
+    """Receive the first entries of the generation from the leader. Returns the applied ones."""
     entries = [Entry(at, TERM, EntryKind.COMMAND, each) for at, each in enumerate(data, SEAL + 1)]
     bench.core.receive(
         AppendRequest(

@@ -1,4 +1,4 @@
-"""The end of an era: seals under Raft, and servers that are in different eras."""
+"""The end of a log generation: seals under Raft, and servers in different generations."""
 
 import asyncio
 import random
@@ -10,11 +10,11 @@ import pytest
 from registry.raft.core import RaftConfig, RaftCore
 from registry.raft.membership import Seal
 from registry.raft.messages import (
-    TERMS_PER_ERA,
-    Era,
+    TERMS_PER_GENERATION,
     HardState,
     HeartbeatReply,
     HeartbeatRequest,
+    LogGeneration,
     LogPosition,
     Sealed,
     SnapshotChunk,
@@ -22,7 +22,7 @@ from registry.raft.messages import (
     VoteRequest,
 )
 from registry.raft.ready import RaftRole
-from registry.raft.shell.cross_generation import CrossEraMessages
+from registry.raft.shell.cross_generation import CrossGenerationMessages
 from registry.raft.shell.settings import RaftSettings
 from registry.raft.transfer import TransferInProgress
 from registry.state.kv import KvSet
@@ -32,8 +32,8 @@ from support.consensus.raft_cores import Cores, configuration_of, log_of
 from support.timing.waiting import until
 
 SEAL = LogPosition(2, 3)
-OWN = TERMS_PER_ERA
-LATER = 2 * TERMS_PER_ERA + 1
+OWN = TERMS_PER_GENERATION
+LATER = 2 * TERMS_PER_GENERATION + 1
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_a_report_commits_only_the_same_seal(cores: Cores) -> None:
         assert cores["a"].commit_index == index
 
 
-def test_a_copy_that_knows_of_a_later_era_does_not_campaign(cores: Cores) -> None:
+def test_a_copy_that_knows_of_a_later_generation_does_not_campaign(cores: Cores) -> None:
     cores.restart("b", quarantined=True)
     cores["b"].resume(LATER, LogPosition())
     cores["b"].tick(200)
@@ -87,27 +87,29 @@ def test_a_copy_that_knows_of_a_later_era_does_not_campaign(cores: Cores) -> Non
 
 
 class Receiver:
-    """Server a in era 1."""
+    """Server a in log generation 1."""
 
     def __init__(self, *, quarantined: bool = False) -> None:
-        config = RaftConfig(id="a", era=Era(1, seal=SEAL))
+        config = RaftConfig(id="a", log_generation=LogGeneration(1, seal=SEAL))
         servers = configuration_of(*"ab")
         log = MemoryLog(log_of(1))
         rng = random.Random(1)
         self.core = RaftCore(config, log, HardState(OWN), servers, 0, rng, quarantined=quarantined)
         self.now_s = 0.0
         self.parts = Mock(settings=RaftSettings())
-        self.cross_era = CrossEraMessages(self.parts, Mock(), lambda: self.now_s)
+        self.cross_generation = CrossGenerationMessages(self.parts, Mock(), lambda: self.now_s)
 
     def answers(self, kind: Any, term: int, sender: str = "b", **fields: Any) -> list[Any]:
         sent: list[Any] = []
         self.parts.transport.send = sent.extend
-        self.cross_era.handle(kind(sender=sender, receiver="a", term=term, **fields), self.core)
+        self.cross_generation.handle(
+            kind(sender=sender, receiver="a", term=term, **fields), self.core
+        )
         assert self.core.hard_state == HardState(OWN)
         return sent
 
 
-def test_a_server_of_an_earlier_era_learns_the_seal() -> None:
+def test_a_server_of_an_earlier_generation_learns_the_seal() -> None:
     sealed = Sealed(sender="a", receiver="b", term=OWN, seal=SEAL)
     assert Receiver().answers(HeartbeatRequest, 7) == [sealed]
     assert not Receiver(quarantined=True).answers(HeartbeatRequest, 7)
@@ -121,7 +123,7 @@ def test_a_server_waits_for_the_seal_before_it_asks_for_a_snapshot() -> None:
     server.now_s = 1.0
     blank = HeartbeatReply(sender="a", receiver="b", term=LATER)
     assert server.answers(HeartbeatRequest, LATER) == [blank]
-    assert [len(server.cross_era.take_early()) for _ in range(2)] == [2, 0]
+    assert [len(server.cross_generation.take_early()) for _ in range(2)] == [2, 0]
 
 
 def test_only_one_candidate_at_a_time_is_asked_for_a_snapshot() -> None:

@@ -15,7 +15,7 @@ import pytest
 from registry.errors import Corrupt, DiskFull, RemoteProtocolError, StorageError
 from registry.raft.messages import Configuration, Peer, SnapshotChunk, SnapshotMeta, SnapshotReply
 from registry.raft.shell.settings import RaftSettings
-from registry.raft.shell.snapshot_transfer import Receiving, Sending
+from registry.raft.shell.snapshot_transfer import SnapshotReceiver, SnapshotSender
 from registry.raft.shell.snapshots import (
     FileSnapshots,
     MemorySnapshots,
@@ -150,11 +150,11 @@ class Link:
         self._executor = ThreadPoolExecutor(1)
         self.received: list[SnapshotMeta] = []
         self.chunks_sent = 0
-        self.receiving = Receiving(
+        self.receiving = SnapshotReceiver(
             target, self._executor, self._acknowledge, self._finished, is_needed
         )
         self._source = source
-        self.sending: Sending | None = None
+        self.sending: SnapshotSender | None = None
 
     async def send(self, snapshot: SnapshotMeta) -> bool:
         settings = RaftSettings(
@@ -162,7 +162,7 @@ class Link:
             snapshot_bytes_per_second=1 << 30,
             election_timeout_ms=20 if self._loss else 10_000,
         )
-        self.sending = Sending(snapshot, self._source, settings, self._executor, self._chunk)
+        self.sending = SnapshotSender(snapshot, self._source, settings, self._executor, self._chunk)
         async with asyncio.TaskGroup() as group:
             receiver = group.create_task(self.receiving.run())
             delivered = await self.sending.run()

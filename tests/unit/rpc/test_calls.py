@@ -46,7 +46,7 @@ from registry.rpc.stream import (
     Stream,
 )
 from registry.runtime import shares
-from registry.runtime.shares import Urgency
+from registry.runtime.shares import Priority
 from registry.values.telemetry.recorder import NullRecorder
 from support.access.authorities import ENCRYPT
 from support.access.secure_agents import security_of
@@ -1010,8 +1010,8 @@ async def test_a_caller_hears_the_server_while_a_large_request_arrives(handlers:
             assert stream.data_to_send(), "the answer to a ping"
 
 
-def waits(method: str, body: bytes) -> tuple[Urgency, str]:
-    return Urgency.BLOCKING if method == "wait" else Urgency.USUAL, method
+def waits(method: str, body: bytes) -> tuple[Priority, str]:
+    return Priority.BLOCKING if method == "wait" else Priority.NORMAL, method
 
 
 async def test_blocking_reads_of_one_agent_leave_room_for_all_others(handlers: Handlers) -> None:

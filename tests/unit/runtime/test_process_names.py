@@ -13,7 +13,7 @@ import pytest
 
 from registry.agent.outbound.processes import run_process
 from registry.agent.outbound.scripts import Scripts
-from registry.agent.self_checks.dry_run_start import run_trial
+from registry.agent.self_checks.dry_run_start import dry_run_start
 from registry.runtime.sandbox import in_sandbox
 from support.inputs import sandbox_jobs
 from support.platforms.linux import needs_linux
@@ -56,5 +56,5 @@ async def test_a_trial_start(tmp_path: Path) -> None:
     (tmp_path / "spy.py").write_text(
         f"import subprocess; subprocess.run({SHOW_PARENT}, stdout=open({os.fspath(shown)!r}, 'w'))"
     )
-    await run_trial("a", ["-dev", f"-plugin-dir={tmp_path}"])
+    await dry_run_start("a", ["-dev", f"-plugin-dir={tmp_path}"])
     assert words(shown.read_bytes()) == ["rgy-trial"] * 2

@@ -139,8 +139,8 @@ async def test_waiting_calls_are_bounded(calls: Calls) -> None:
 async def test_a_vital_call_passes_the_other_calls_of_its_caller(calls: Calls) -> None:
     await calls.send("greedy", 300, size=0)
     renewal = encode(WriteCall(0, encode_command(SessionRenew(id="a"))))
-    urgency, _ = classify(WITH_TOKEN, encode(TokenEnvelope("token", WRITE, renewal)))
-    assert await calls.budget.run(0, lambda: asyncio.sleep(0, "renewed"), urgency) == "renewed"
+    priority, _ = classify(WITH_TOKEN, encode(TokenEnvelope("token", WRITE, renewal)))
+    assert await calls.budget.run(0, lambda: asyncio.sleep(0, "renewed"), priority) == "renewed"
 
 
 async def test_calls_do_not_wait_for_a_leader_one_after_the_other(

@@ -11,8 +11,8 @@ from registry.calls.base import encode
 from registry.errors import EngineUnavailable, RemoteProtocolError
 from registry.raft.messages import Entry, EntryKind
 from registry.server.digests import comparer
-from registry.server.digests.calls import CompareCall, ComparisonReport, FindingsCall, ReportCall
-from registry.server.digests.results import Comparison, Findings, judge, merge, verdicts
+from registry.server.digests.calls import CompareCall, ComparisonReport, ReportCall, ResultsCall
+from registry.server.digests.results import Comparison, ComparisonResults, judge, merge, verdicts
 from registry.server.skipped_entries import log_failure
 from registry.state import digest
 from registry.state.digest import MARK, NO_TABLE, StateDigest
@@ -79,8 +79,8 @@ def test_a_mark_within_a_batch_shows_the_state_at_its_index() -> None:
 # The rules. A letter is the state of one server, and "-" a server that does not answer.
 
 
-def judged(*comparisons: str) -> Findings:
-    known = Findings()
+def judged(*comparisons: str) -> ComparisonResults:
+    known = ComparisonResults()
     for number, states in enumerate(comparisons, 1):
         answers: dict[str, dict[str, bytes] | str] = {
             str(server): "does not answer" if state == "-" else {"kv": state.encode()}
@@ -90,7 +90,7 @@ def judged(*comparisons: str) -> Findings:
     return known
 
 
-def signs(known: Findings, count: int) -> str:
+def signs(known: ComparisonResults, count: int) -> str:
     """For each server "=" equal, "X" outvoted, "?" different without a majority, "-" unknown."""
     return "".join(
         {"equal": "=", "not-compared": "-"}.get(each.status) or "?X"[each.finding.has_majority]
@@ -128,7 +128,7 @@ def test_the_verdicts(comparisons: list[str], expected: str) -> None:
 def test_each_table_has_its_own_majority() -> None:
     good = {"kv": b"1", "sessions": b"2"}
     answers = {"a": good, "b": good | {"kv": b"0"}, "c": {"kv": b"1", "extra": b"3"}}
-    found = judge(Findings(), Comparison(1, "id"), answers).servers
+    found = judge(ComparisonResults(), Comparison(1, "id"), answers).servers
     assert [found[each].tables for each in "abc"] == [(), ("kv",), ("extra", "sessions")]
 
 
@@ -271,10 +271,10 @@ async def test_a_caller_cannot_erase_a_difference(cluster: LocalCluster) -> None
     await plant(cluster, victim := await cluster.follower())
     await compare(leader)
     answers: dict[str, dict[str, bytes] | str] = {each.id: {} for each in cluster.members}
-    forged = judge(Findings(), Comparison(2**63, "forged"), answers)
+    forged = judge(ComparisonResults(), Comparison(2**63, "forged"), answers)
     for content in (forged, "stranger", leader.id, victim.id):
         with suppress(RemoteProtocolError):
-            await leader.server.ask(FindingsCall.from_body(encode([content])))
+            await leader.server.ask(ResultsCall.from_body(encode([content])))
     assert different(await leader.server.ask(ReportCall())) == {victim.id: ("kv",)}
 
 

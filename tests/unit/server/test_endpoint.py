@@ -22,7 +22,7 @@ from registry.calls.upgrades import UpgradePlanCall
 from registry.errors import RegistryError
 from registry.rpc.connection import Connection, dial
 from registry.rpc.stream import Hello
-from registry.server.digests.calls import CompareCall, DigestCall, FindingsCall
+from registry.server.digests.calls import CompareCall, DigestCall, ResultsCall
 from registry.server.peers import peer_authenticator
 from registry.state.catalog.commands import Register
 from registry.state.kv import KvGet, KvSet
@@ -68,7 +68,7 @@ def bodies(method: str, server_id: str) -> Iterator[Any]:
             yield from (["dc2", state.READ, b"", True, number] for number in EXTREMES)
         case CompareCall.method:
             yield from ([hop, text] for hop in (0, 1, -1) for text in TEXTS)
-        case DigestCall.method | FindingsCall.method:
+        case DigestCall.method | ResultsCall.method:
             yield from ([own, text] for own in (server_id, "") for text in (*TEXTS, server_id))
         case FireCall.method:
             yield from ([text, text.encode()] for text in TEXTS)

@@ -94,7 +94,7 @@ async def test_a_server_that_stops_serving_answers_nothing(cluster: LocalCluster
 
 
 def log_of(cluster: LocalCluster) -> LogInMemory:
-    return cluster.engines["one"].logs[cluster.alive[0].driver.configuration.era.name]
+    return cluster.engines["one"].logs[cluster.alive[0].driver.configuration.log_generation.name]
 
 
 async def follower_without_engine(cluster: LocalCluster) -> LocalServer:

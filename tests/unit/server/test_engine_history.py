@@ -85,7 +85,7 @@ class Scene:
             self.cluster.restart(member)
 
     def log_in(self, database: Database) -> LogInMemory:
-        return database.open(self.cluster.members[0].driver.configuration.era.name)
+        return database.open(self.cluster.members[0].driver.configuration.log_generation.name)
 
 
 @asynccontextmanager
@@ -316,7 +316,7 @@ async def test_a_server_does_not_continue_a_log_that_has_lost_its_seal() -> None
         driver = (await scene.cluster.leader()).driver
         await driver.change_configuration(await driver.prepare_seal(""))
         await scene.write()
-        log = standby.open(late.driver.configuration.era.name)
+        log = standby.open(late.driver.configuration.log_generation.name)
         end = log.end
         with delayed_snapshots() as wanted:
             scene.start(standby, late)

@@ -46,8 +46,8 @@ pytestmark = pytest.mark.cluster(servers=1, engine="one", raft=BY_SIZE, prepare=
 
 
 def log_of(cluster: LocalCluster) -> LogInMemory:
-    era = cluster.members[0].driver.configuration.era
-    return cluster.engines[era.engine].logs[era.name]
+    log_generation = cluster.members[0].driver.configuration.log_generation
+    return cluster.engines[log_generation.engine].logs[log_generation.name]
 
 
 def manifest_of(log: LogInMemory) -> Manifest:
@@ -85,7 +85,7 @@ class Blank:
     """A server without data or peers, which can reach the engine of a cluster."""
 
     def __init__(self, cluster: LocalCluster) -> None:
-        self._era = cluster.members[0].driver.configuration.era
+        self._log_generation = cluster.members[0].driver.configuration.log_generation
         self.store = store = MemoryStore()
 
         async def open_log(engine: str, name: str) -> ExternalLog:
@@ -98,8 +98,8 @@ class Blank:
 
     async def load(self) -> None:
         """Load as after a takeover, but without waiting for the former servers' silence."""
-        loader = self.driver._eras._loader
-        async with connected(self.driver._parts, self._era) as engine:
+        loader = self.driver._generation_task._loader
+        async with connected(self.driver._parts, self._log_generation) as engine:
             await loader.load(engine, await loader.find(engine))
 
 

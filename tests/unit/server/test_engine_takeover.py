@@ -79,7 +79,7 @@ async def says(member: LocalServer, text: str) -> None:
 
 
 def log_of(engine: MemoryEngine, member: LocalServer) -> LogInMemory:
-    return engine.logs[member.driver.configuration.era.name]
+    return engine.logs[member.driver.configuration.log_generation.name]
 
 
 @asynccontextmanager
@@ -325,7 +325,7 @@ async def test_waiting_servers_do_not_answer_from_their_empty_state(
 @slow
 async def test_a_log_that_was_left_is_not_revived(engine: MemoryEngine, old: LocalCluster) -> None:
     driver = old.members[0].driver
-    name = old.members[0].driver.configuration.era.name
+    name = old.members[0].driver.configuration.log_generation.name
     await driver.change_configuration(await driver.prepare_seal(""))
     async with servers(engine, 2) as new:
         await says(new.members[0], "the cluster has moved to raft")
@@ -440,7 +440,7 @@ async def test_a_leader_admits_a_copy_only_at_the_original_address(engine: Memor
 
         member.born_at = 2
         await start_at(f"127.0.0.1:{free_ports(1)[0]}")
-        calls = member.driver._eras.calls
+        calls = member.driver._generation_task.calls
         assert calls is not None
         assert not await calls._binding.renew()
         await says(member, "its data directory is a copy")

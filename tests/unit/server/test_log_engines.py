@@ -30,8 +30,8 @@ pytestmark = pytest.mark.cluster(
 
 
 def log_of(cluster: LocalCluster) -> LogInMemory:
-    era = cluster.alive[0].driver.configuration.era
-    return cluster.engines[era.engine].logs[era.name]
+    log_generation = cluster.alive[0].driver.configuration.log_generation
+    return cluster.engines[log_generation.engine].logs[log_generation.name]
 
 
 async def write(cluster: LocalCluster, value: bytes) -> None:
@@ -144,8 +144,8 @@ async def test_migrations_fail_no_write(count: int) -> None:
             ]
             assert all((await asyncio.gather(migrate(cluster, engine), *writes))[1:])
             assert {await read(each) for each in cluster.alive} == {b"%d" % number}
-            era = (await cluster.leader()).driver.configuration.era
-            assert (era.number, era.engine) == (number, engine)
+            log_generation = (await cluster.leader()).driver.configuration.log_generation
+            assert (log_generation.number, log_generation.engine) == (number, engine)
 
 
 async def test_late_reports_of_an_engine_do_not_outlast_it() -> None:

@@ -23,7 +23,7 @@ async def engines_of(cluster: LocalCluster) -> set[str]:
 async def test_there_and_back_through_a_follower(cluster: LocalCluster) -> None:
     for to, number in (("raft", 0), ("one", 1), ("one", 1), ("two", 2), ("raft", 3)):
         report = await (await cluster.follower()).server.ask(MigrateCall(to=to))
-        assert (report.era.number, report.behind) == (number, [])
+        assert (report.log_generation.number, report.behind) == (number, [])
         assert await engines_of(cluster) == {to}
 
 
@@ -70,7 +70,7 @@ async def test_one_migration_at_a_time(cluster: LocalCluster) -> None:
         with pytest.raises(Rejected, match="a migration to one is in progress"):
             await follower.server.ask(MigrateCall(to="two"))
         may_answer.set()
-        assert [report.era.number for report in await both] == [1, 1]
+        assert [report.log_generation.number for report in await both] == [1, 1]
 
 
 async def test_the_report_names_a_server_that_has_not_moved(cluster: LocalCluster) -> None:

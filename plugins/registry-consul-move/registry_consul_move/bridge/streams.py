@@ -10,7 +10,7 @@ from typing import Final
 
 from registry.errors import Overloaded, RemoteProtocolError
 from registry.hooks import ServerConnection
-from registry.runtime.pacing.step_queue import take_turn
+from registry.runtime.pacing.step_queue import wait_for_slice
 
 from .memory import Memory
 from .messages import NO_LEADER, RATE_LIMITED, Request, Requests
@@ -203,7 +203,7 @@ class Streams:
 
     async def _answer_in_turn(self, request: Request) -> bytes:
         if len(request.arguments) > _BYTES_PER_STEP:
-            await take_turn(len(request.arguments))
+            await wait_for_slice(len(request.arguments))
         return await self._answer(request)
 
     def _reply(self, stream: _Stream, reply: bytes) -> None:

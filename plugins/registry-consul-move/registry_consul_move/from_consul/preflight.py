@@ -41,7 +41,7 @@ class Level(enum.Enum):
     BLOCKER = "blocker"
 
 
-class Finding(msgspec.Struct, frozen=True, rename="pascal"):
+class PreflightItem(msgspec.Struct, frozen=True, rename="pascal"):
     level: Level
     #: A short identifier such as "mesh", used by scripts and by the flag -accept.
     topic: str
@@ -63,7 +63,7 @@ class AgentSettings:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Trial:
+class DryRun:
     """The result of taking and converting a snapshot."""
 
     size_bytes: int
@@ -77,7 +77,7 @@ class SourceSurvey:
     settings: AgentSettings
     members: Sequence[Member]
     peers: Sequence[RaftPeer]
-    trial: Trial
+    dry_run: DryRun
     #: The answer of `/v1/acl/replication`.
     replication: Mapping[str, Any] = field(default_factory=dict)
     datacenters: Sequence[str] = ()
@@ -88,29 +88,29 @@ class SourceSurvey:
     proxies: Sequence[str] = ()
 
 
-def findings_of(source: SourceSurvey) -> list[Finding]:
-    found = [*_servers(source), *_clients(source), *_features(source), *_snapshot(source.trial)]
+def findings_of(source: SourceSurvey) -> list[PreflightItem]:
+    found = [*_servers(source), *_clients(source), *_features(source), *_snapshot(source.dry_run)]
     return sorted(found, key=lambda finding: list(Level).index(finding.level))
 
 
-def _servers(source: SourceSurvey) -> Iterator[Finding]:
+def _servers(source: SourceSurvey) -> Iterator[PreflightItem]:
     servers = [each for each in _alive(source.members) if is_server(each.tags)]
     if down := {peer.name for peer in source.peers} - {each.name for each in servers}:
-        yield Finding(
+        yield PreflightItem(
             Level.BLOCKER,
             "servers",
             f"The move waits for every server, and these are not alive: {some(down)}.",
             "Start them, or remove them with `consul force-leave`.",
         )
     if old := [each.name for each in servers if each.tags.get("raft_vsn") in ("1", "2")]:
-        yield Finding(
+        yield PreflightItem(
             Level.BLOCKER,
             "raft-protocol",
             f"These servers have no id in Consul's log: {some(old)}.",
             "Restart them with raft_protocol = 3.",
         )
     if source.settings.leaves_on_term:
-        yield Finding(
+        yield PreflightItem(
             Level.NOTE,
             "leave-on-terminate",
             f"{source.settings.name} leaves the cluster on SIGTERM, which ends its sessions.",
@@ -118,14 +118,14 @@ def _servers(source: SourceSurvey) -> Iterator[Finding]:
         )
 
 
-def _clients(source: SourceSurvey) -> Iterator[Finding]:
+def _clients(source: SourceSurvey) -> Iterator[PreflightItem]:
     versions = {each.name: _version(each) for each in source.members if not each.status.is_gone}
     clients = [each.name for each in _alive(source.members) if is_client(each.tags)]
     if clients:
         text = f"Consul's client agents need the bridge on every server: {some(clients)}."
-        yield Finding(Level.NOTE, "bridge", text, _TURN_ON_BRIDGE)
+        yield PreflightItem(Level.NOTE, "bridge", text, _TURN_ON_BRIDGE)
     if clients and source.settings.signs_certificates:
-        yield Finding(
+        yield PreflightItem(
             Level.NOTE,
             "auto-encrypt",
             "With auto_encrypt, the bridge must trust the certificates that Consul has issued.",
@@ -133,14 +133,14 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             "that file in plugins.settings.consul-move.client_ca_file.",
         )
     if old := [name for name in clients if versions[name] < OLDEST]:
-        yield Finding(
+        yield PreflightItem(
             Level.NOTE,
             "old-clients",
             f"The bridge is not tested with clients before 1.7: {some(old)}.",
             "Upgrade them first.",
         )
     if any(version >= DATAPLANES_SINCE for version in versions.values()):
-        yield Finding(
+        yield PreflightItem(
             Level.NOTE,
             "dataplanes",
             "Consul Dataplane uses the gRPC port of the servers, and would stop working.",
@@ -148,14 +148,14 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
             "a client agent.",
         )
     if segments := {each.tags["segment"] for each in source.members if each.tags.get("segment")}:
-        yield Finding(
+        yield PreflightItem(
             Level.BLOCKER,
             "segments",
             f"Network segments are not supported: {some(segments)}.",
             "Move their agents to the default segment.",
         )
     if source.settings.has_auto_config:
-        yield Finding(
+        yield PreflightItem(
             Level.WARNING,
             "auto-config",
             "The registry does not serve auto_config, so a client that uses it cannot renew its "
@@ -164,10 +164,10 @@ def _clients(source: SourceSurvey) -> Iterator[Finding]:
         )
 
 
-def _features(source: SourceSurvey) -> Iterator[Finding]:
+def _features(source: SourceSurvey) -> Iterator[PreflightItem]:
     own = source.settings.datacenter
     if source.proxies or source.intentions:
-        yield Finding(
+        yield PreflightItem(
             Level.WARNING,
             "mesh",
             f"The service mesh is in use (intentions: {source.intentions}; proxies and gateways: "
@@ -176,14 +176,14 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
             "Move that traffic off Consul's mesh first.",
         )
     if source.peerings:
-        yield Finding(
+        yield PreflightItem(
             Level.WARNING,
             "peering",
             f"Cluster peerings end, with all imported services: {some(source.peerings)}.",
             "Register those services here, or let their users ask the other cluster.",
         )
     if others := set(source.datacenters) - {own}:
-        yield Finding(
+        yield PreflightItem(
             Level.WARNING,
             "federation",
             f"Requests between {own} and {some(others)} fail until both sides have moved. Some "
@@ -191,7 +191,7 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
             "Move the datacenters in close succession, the primary first.",
         )
     if source.replication.get("Enabled"):
-        yield Finding(
+        yield PreflightItem(
             Level.WARNING,
             "acl-replication",
             f"ACLs are replicated from {source.replication.get('SourceDatacenter')}. Until that "
@@ -202,30 +202,34 @@ def _features(source: SourceSurvey) -> Iterator[Finding]:
     for kind, names in (("namespaces", source.namespaces), ("partitions", source.partitions)):
         if used := set(names) - {"default"}:
             text = f"There are no {kind} here: {some(used)}."
-            yield Finding(
+            yield PreflightItem(
                 Level.BLOCKER, kind, text, 'Move their data to "default", and delete them.'
             )
 
 
-def _snapshot(trial: Trial) -> Iterator[Finding]:
-    report = trial.report
+def _snapshot(dry_run: DryRun) -> Iterator[PreflightItem]:
+    report = dry_run.report
     taken = ", ".join(f"{kind} {count:,}" for kind, count in report.taken.items())
-    yield Finding(Level.NOTE, "snapshot", f"The snapshot has {trial.size_bytes:,} bytes: {taken}.")
+    yield PreflightItem(
+        Level.NOTE, "snapshot", f"The snapshot has {dry_run.size_bytes:,} bytes: {taken}."
+    )
     for each in report.skipped:
         if each.is_loss:
-            yield Finding(Level.WARNING, "lost", f"Lost: {each.count:,} {each}.", _AGREE)
+            yield PreflightItem(Level.WARNING, "lost", f"Lost: {each.count:,} {each}.", _AGREE)
     for each in report.warnings:
-        yield Finding(Level.WARNING, "changed", f"Changed: {each.count:,} {each}.")
+        yield PreflightItem(Level.WARNING, "changed", f"Changed: {each.count:,} {each}.")
     for each in report.refused:
         text = f"Refused: {each.count:,} {each}."
-        yield Finding(Level.BLOCKER, "refused", text, "Change or delete them in Consul.")
-    copy_s = sum(report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
+        yield PreflightItem(Level.BLOCKER, "refused", text, "Change or delete them in Consul.")
+    copy_s = sum(report.taken.values()) / RECORDS_PER_S + dry_run.size_bytes / BYTES_PER_S
     text = f"No server will answer for about {START_S + copy_s:.0f} s, not even DNS queries."
-    yield Finding(Level.NOTE, "pause", text)
+    yield PreflightItem(Level.NOTE, "pause", text)
 
 
-def bridge_finding(off: Collection[str]) -> Finding:
-    return Finding(Level.BLOCKER, "bridge", f"The bridge is off at {some(off)}.", _TURN_ON_BRIDGE)
+def bridge_finding(off: Collection[str]) -> PreflightItem:
+    return PreflightItem(
+        Level.BLOCKER, "bridge", f"The bridge is off at {some(off)}.", _TURN_ON_BRIDGE
+    )
 
 
 def is_management(token: Mapping[str, Any] | None) -> bool:

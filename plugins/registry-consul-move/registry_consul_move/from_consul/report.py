@@ -10,7 +10,7 @@ from registry.cli.output import print_json
 
 from ..command_line import Flag, Invocation
 from ..terminal import say_now
-from .preflight import Finding, Level
+from .preflight import Level, PreflightItem
 
 ACCEPT = Flag(
     "accept",
@@ -30,12 +30,12 @@ _SECTIONS = {
 }
 
 
-def report_findings(call: Invocation, findings: Sequence[Finding]) -> int:
+def report_findings(call: Invocation, findings: Sequence[PreflightItem]) -> int:
     """Print the findings, and return the exit status of a check."""
     return print_findings(call, with_accepted(findings, call["accept"]))
 
 
-def print_findings(call: Invocation, findings: Sequence[Finding]) -> int:
+def print_findings(call: Invocation, findings: Sequence[PreflightItem]) -> int:
     """Like `report_findings`, for a command without -accept."""
     if call["format"] == "json":
         print_json({"Findings": msgspec.to_builtins(findings)})
@@ -45,7 +45,7 @@ def print_findings(call: Invocation, findings: Sequence[Finding]) -> int:
     return 3 if Level.BLOCKER in levels else 2 if Level.WARNING in levels else 0
 
 
-def validate_findings(call: Invocation, findings: Sequence[Finding]) -> None:
+def validate_findings(call: Invocation, findings: Sequence[PreflightItem]) -> None:
     """Print the findings. Raises `CommandError` for a blocker, or a warning not accepted."""
     findings = with_accepted(findings, call["accept"])
     _print(findings)
@@ -57,18 +57,18 @@ def validate_findings(call: Invocation, findings: Sequence[Finding]) -> None:
         )
 
 
-def with_accepted(findings: Iterable[Finding], values: Iterable[str]) -> list[Finding]:
+def with_accepted(findings: Iterable[PreflightItem], values: Iterable[str]) -> list[PreflightItem]:
     """Turn the warnings that -accept names into notes."""
     names = {name.strip() for value in values for name in value.split(",")}
     return [
-        Finding(Level.NOTE, each.topic, f"Accepted: {each.text}", each.remedy)
+        PreflightItem(Level.NOTE, each.topic, f"Accepted: {each.text}", each.remedy)
         if each.level is Level.WARNING and each.topic in names
         else each
         for each in findings
     ]
 
 
-def _print(findings: Sequence[Finding]) -> None:
+def _print(findings: Sequence[PreflightItem]) -> None:
     wrapper = textwrap.TextWrapper(WIDTH, "  * ", "    ", break_on_hyphens=False)
     for level, title in _SECTIONS.items():
         if section := [finding for finding in findings if finding.level is level]:

@@ -15,7 +15,7 @@ from .clusters import (
     read,
     runs_consul,
 )
-from .preflight import AgentSettings, SourceSurvey, Trial, is_management
+from .preflight import AgentSettings, DryRun, SourceSurvey, is_management
 
 
 def survey_source(server: Client) -> SourceSurvey:
@@ -47,7 +47,7 @@ def survey_source(server: Client) -> SourceSurvey:
             for each in _optional(server, "/v1/internal/ui/services") or ()
             if each.get("Kind") or each.get("ConnectNative")
         ],
-        trial=_try_snapshot(server),
+        dry_run=_try_snapshot(server),
     )
 
 
@@ -61,7 +61,7 @@ def _optional(client: Client, path: str) -> Any:
         return None
 
 
-def _try_snapshot(server: Client) -> Trial:
+def _try_snapshot(server: Client) -> DryRun:
     # Imported here, because it loads most of the agent.
     from registry.app.snapshot_records import consul_report
 
@@ -72,7 +72,7 @@ def _try_snapshot(server: Client) -> Trial:
         file.writelines(server.stream("/v1/snapshot", {"stale": True}, timeout=SNAPSHOT_TIMEOUT_S))
         size_bytes = file.tell()
         file.seek(0)
-        return Trial(size_bytes=size_bytes, report=consul_report(file))
+        return DryRun(size_bytes=size_bytes, report=consul_report(file))
 
 
 def settings_of(facts: Mapping[str, Any]) -> AgentSettings:

@@ -16,7 +16,7 @@ from registry.values.members import Member
 
 from ..command_line import Flag, Invocation, command
 from ..from_consul.clusters import STOP_TIMEOUT_S, facts_of, polls, read, runs_consul
-from ..from_consul.preflight import Finding, bridge_finding, some
+from ..from_consul.preflight import PreflightItem, bridge_finding, some
 from ..from_consul.report import ACCEPT, validate_findings
 from ..terminal import outliving_the_terminal, say_now, say_outline
 from .handover import program_at
@@ -51,7 +51,7 @@ class Examination(msgspec.Struct, frozen=True, rename="pascal"):
 
     #: The version of the installed Consul; "" if Consul is not installed, which blocks the switch.
     version: str
-    findings: list[Finding]
+    findings: list[PreflightItem]
 
 
 @command(
@@ -119,7 +119,7 @@ def _advising(agent: Client, steps: Mapping[str, str]) -> Iterator[None]:
         raise CommandError(f"{error}\n{steps[program_at(agent)]}") from error
 
 
-def _bridge_findings(agent: Client) -> Iterator[Finding]:
+def _bridge_findings(agent: Client) -> Iterator[PreflightItem]:
     """Report the servers whose bridge is off. Hidden or unreachable servers are skipped."""
     members = msgspec.convert(agent.get("/v1/agent/members").json(), list[Member])
     if off := servers_without_bridge(members):

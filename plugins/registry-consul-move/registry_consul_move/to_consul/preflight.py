@@ -14,9 +14,9 @@ from ..from_consul.preflight import (
     BYTES_PER_S,
     RECORDS_PER_S,
     AgentSettings,
-    Finding,
+    DryRun,
     Level,
-    Trial,
+    PreflightItem,
     is_management,
     some,
 )
@@ -41,13 +41,13 @@ class Cluster:
         return [each for each in self.members if each.status is MemberStatus.ALIVE]
 
 
-def of_our_side(ours: Cluster) -> Iterator[Finding]:
+def of_our_side(ours: Cluster) -> Iterator[PreflightItem]:
     if not is_management(ours.token) or (ours.token or {}).get("ExpirationTime"):
         text = "The token expires, or lacks the policy global-management."
-        yield Finding(Level.BLOCKER, "token", text, "Give -token another one.")
+        yield PreflightItem(Level.BLOCKER, "token", text, "Give -token another one.")
     if old := [each.name for each in ours.alive if is_server(each.tags) and is_consul(each.tags)]:
         text = f"Consul's servers are in the pool already: {some(old)}."
-        yield Finding(Level.BLOCKER, "pool", text, "Stop them first.")
+        yield PreflightItem(Level.BLOCKER, "pool", text, "Stop them first.")
     for status, level in (MemberStatus.ALIVE, Level.BLOCKER), (MemberStatus.FAILED, Level.NOTE):
         if clients := [
             each.name
@@ -56,14 +56,14 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
         ]:
             text = f"The registry's client agents cannot use Consul's servers: {some(clients)}."
             remedy = "Turn on the bridge, and run `registry to-consul client` on each of them."
-            yield Finding(level, "clients", text, remedy)
+            yield PreflightItem(level, "clients", text, remedy)
     if others := set(ours.datacenters) - {ours.settings.datacenter}:
         text = f"Requests to {some(others)}, and ACL replication, fail until they have moved too."
         remedy = "Move the datacenters in close succession, the primary first."
-        yield Finding(Level.NOTE, "federation", text, remedy)
+        yield PreflightItem(Level.NOTE, "federation", text, remedy)
     has_clients = any(is_client(each.tags) for each in ours.alive)
     if has_clients and ours.settings.signs_certificates and ours.settings.verifies_incoming:
-        yield Finding(
+        yield PreflightItem(
             Level.NOTE,
             "auto-encrypt",
             "Clients with auto_encrypt have certificates that Consul does not trust by itself.",
@@ -72,17 +72,19 @@ def of_our_side(ours: Cluster) -> Iterator[Finding]:
         )
 
 
-def of_copy(trial: Trial) -> Iterator[Finding]:
-    report = trial.report
+def of_copy(dry_run: DryRun) -> Iterator[PreflightItem]:
+    report = dry_run.report
     taken = ", ".join(f"{kind} {count:,}" for kind, count in report.taken.items())
-    yield Finding(Level.NOTE, "snapshot", f"These come along: {taken}.")
+    yield PreflightItem(Level.NOTE, "snapshot", f"These come along: {taken}.")
     for each in report.warnings:
-        yield Finding(Level.NOTE, "changed", f"Changed: {each.count:,} {each}.")
+        yield PreflightItem(Level.NOTE, "changed", f"Changed: {each.count:,} {each}.")
     for each in report.skipped:
         level = Level.WARNING if each.is_loss else Level.NOTE
-        yield Finding(level, f"lost {each.kind}".replace(" ", "-"), f"Lost: {each.count:,} {each}.")
-    copy_s = sum(report.taken.values()) / RECORDS_PER_S + trial.size_bytes / BYTES_PER_S
-    yield Finding(
+        yield PreflightItem(
+            level, f"lost {each.kind}".replace(" ", "-"), f"Lost: {each.count:,} {each}."
+        )
+    copy_s = sum(report.taken.values()) / RECORDS_PER_S + dry_run.size_bytes / BYTES_PER_S
+    yield PreflightItem(
         Level.NOTE,
         "pause",
         f"Writes will pause for about {copy_s + TAKE_OVER_S:.0f} s, and then for Consul's first "
@@ -91,8 +93,8 @@ def of_copy(trial: Trial) -> Iterator[Finding]:
     )
 
 
-def of_unasked(servers: Sequence[str]) -> Iterator[Finding]:
+def of_unasked(servers: Sequence[str]) -> Iterator[PreflightItem]:
     if servers:
         text = f"The HTTP API of {some(servers)} does not answer at the port of -http-addr."
         remedy = "All servers must be running, with their own address in client_addr."
-        yield Finding(Level.BLOCKER, "reach", text, remedy)
+        yield PreflightItem(Level.BLOCKER, "reach", text, remedy)

@@ -18,7 +18,7 @@ from ..from_consul.clusters import (
     peers_of,
     read,
 )
-from ..from_consul.preflight import Trial
+from ..from_consul.preflight import DryRun
 from ..from_consul.survey import settings_of
 from . import preflight
 from .client_back import examine
@@ -59,8 +59,8 @@ class Survey:
     def try_copy(self) -> None:
         with tempfile.TemporaryFile() as file:
             save_copy(self._ours, self.plan.version, file)
-            trial = Trial(size_bytes=file.tell(), report=report_in(file))
-        self.found += preflight.of_copy(trial)
+            dry_run = DryRun(size_bytes=file.tell(), report=report_in(file))
+        self.found += preflight.of_copy(dry_run)
 
 
 def _cluster(client: Client) -> preflight.Cluster:

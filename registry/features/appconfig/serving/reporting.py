@@ -36,7 +36,7 @@ from registry.features.appconfig.serving.recording import (
 from registry.features.appconfig.store.reports import NONE_MISSED, MissedVariables, bucket_of
 from registry.http.api import ApiRequest
 from registry.runtime.backoff import retry_pause_s
-from registry.runtime.shares import Budget, CallerPath, Claim, current_caller
+from registry.runtime.shares import Budget, Claim, FlowKey, current_caller
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.base import ReadOptions
@@ -127,7 +127,7 @@ class Outbox:
         #: The reports waiting to be sent, by sender. Each sender has a `_send_all` task, or is
         #: queued in `_starting` to get one.
         self._due: dict[_Sender, dict[_Entry, None]] = {}
-        self._starting: asyncio.Queue[tuple[_Sender, CallerPath]] = asyncio.Queue()
+        self._starting: asyncio.Queue[tuple[_Sender, FlowKey]] = asyncio.Queue()
         self._buckets: dict[int, dict[_Entry, None]] = {}
         #: Hash bucket of instance ids -> the index at which an instance last registered or left.
         self._indexes: dict[int, int] = {}
@@ -288,7 +288,7 @@ class Outbox:
                 send = partial(self._send_all, agent, *await self._starting.get())
                 group.create_task(supervise(send))
 
-    async def _send_all(self, agent: AgentFacade, sender: _Sender, caller: CallerPath) -> None:
+    async def _send_all(self, agent: AgentFacade, sender: _Sender, caller: FlowKey) -> None:
         current_caller.set(caller)
         (token, app), due, failures = sender, self._due[sender], 0
         while due:

@@ -11,7 +11,7 @@ from registry.agent.acl import tokens
 from registry.agent.local.persistence import StoredCheck, StoredService
 from registry.agent.records import UNUSABLE
 from registry.config.data_dir import CANARY_FILE, MEMBERS_FILE
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.features.from_consul.client.formats import (
@@ -53,7 +53,7 @@ class ConsulFiles:
         self._files = files
         self._types = types
         #: The problems found so far. A service or check that is lost gets the verdict `FAILS`.
-        self.findings: list[Finding] = []
+        self.findings: list[KeyReport] = []
 
     def copies(self, config: AgentConfig) -> dict[str, bytes]:
         """Return the valid files that can be copied as they are, since we use the same format.
@@ -71,14 +71,14 @@ class ConsulFiles:
         if _KEYRING in files and not config.encrypt and not config.disable_keyring_file:
             parsers[_KEYRING](files[_KEYRING])
         for name in filter(files.__contains__, parsers):
-            with self._skipping(name, Verdict.WARNING):
+            with self._skipping(name, KeyStatus.WARNING):
                 parsers[name](files[name])
                 valid[name] = files[name]
         return valid
 
     def services(self) -> dict[str, StoredService]:
         for name in self._names_in(PROXIES):
-            with self._skipping(name, Verdict.WARNING):
+            with self._skipping(name, KeyStatus.WARNING):
                 raise ValueError("managed proxies belong to the service mesh")
         found = self._each(SERVICES, read_service_file)
         return {each.service.id: each for _, each in found}
@@ -88,14 +88,14 @@ class ConsulFiles:
         for name, each in self._each(CHECKS, read_check_file):
             found[each.check.id] = each
             if each.type == UNUSABLE:
-                self._note(Verdict.FAILS, name, f"check {each.check.id}: {each.check.notes}")
+                self._note(KeyStatus.FAILS, name, f"check {each.check.id}: {each.check.notes}")
         return found
 
     def reports(self) -> dict[str, TtlState]:
         """Return the last reports for TTL checks, by the id of the check."""
         found = {}
         for name in self._names_in(STATES):
-            with self._skipping(name, Verdict.WARNING):
+            with self._skipping(name, KeyStatus.WARNING):
                 report = read_state_file(self._files[name])
                 found[report.check_id] = report
         return found
@@ -105,21 +105,21 @@ class ConsulFiles:
     ) -> Iterator[tuple[str, T]]:
         for name in self._names_in(folder):
             dropped: list[str] = []
-            with self._skipping(name, Verdict.FAILS):
+            with self._skipping(name, KeyStatus.FAILS):
                 yield name, read(self._files[name], self._types, dropped.append)
             if dropped:
                 text = f"these settings of Consul have no effect here: {', '.join(dropped)}"
-                self._note(Verdict.WARNING, name, text)
+                self._note(KeyStatus.WARNING, name, text)
 
     def _names_in(self, folder: str) -> list[str]:
         return [name for name in self._files if name.rpartition("/")[0] == folder]
 
     @contextmanager
-    def _skipping(self, name: str, verdict: Verdict) -> Iterator[None]:
+    def _skipping(self, name: str, verdict: KeyStatus) -> Iterator[None]:
         try:
             yield
         except (ValueError, RecursionError, ConfigError) as error:
             self._note(verdict, name, f"skipped, because it is damaged or not supported: {error}")
 
-    def _note(self, verdict: Verdict, name: str, text: str) -> None:
-        self.findings.append(Finding(verdict, name, text, str(self._source / name)))
+    def _note(self, verdict: KeyStatus, name: str, text: str) -> None:
+        self.findings.append(KeyReport(verdict, name, text, str(self._source / name)))

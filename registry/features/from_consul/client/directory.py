@@ -37,7 +37,7 @@ from registry.agent.local.persistence import (
 from registry.agent.records import FROM_API, LocalCheck
 from registry.config.data_dir import IMPORTED_FILE, MEMBERS_FILE, awaits_consul, own_directory
 from registry.config.loader import LoadedConfig
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.errors import ConfigError, Rejected, StorageError
 from registry.features.from_consul.client.consul_files import ConsulFiles, read_files
 from registry.features.from_consul.client.formats import TtlState
@@ -129,7 +129,7 @@ def _keep_registrations(own: Path) -> None:
         )
 
 
-def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
+def preview(loaded: LoadedConfig, plugins: Plugins) -> list[KeyReport]:
     """Return what the next start would import from Consul, and what not. Consul may still run.
 
     The data directory must be Consul's. The verdict is `FAILS` for a service that would be lost,
@@ -143,16 +143,16 @@ def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
         changed = ConsulFiles(source, pending.changed, plugins.check_types())
         changed.copies(loaded.config)
     except OSError as error:
-        return [Finding(Verdict.FAILS_HERE, "data_dir", error_text(error, own), str(source))]
+        return [KeyReport(KeyStatus.FAILS_HERE, "data_dir", error_text(error, own), str(source))]
     except (ConfigError, StorageError) as error:
-        return [Finding(Verdict.FAILS, "data_dir", str(error), str(source))]
+        return [KeyReport(KeyStatus.FAILS, "data_dir", str(error), str(source))]
     consul = ConsulFiles(source, pending.files, plugins.check_types())
     services = consul.services()
     checks = consul.checks()
     consul.reports()
     counts = f"takeover from Consul (services: {len(services)}, checks: {len(checks)})"
     return [
-        Finding(Verdict.WORKS, counts, place=str(source)),
+        KeyReport(KeyStatus.WORKS, counts, place=str(source)),
         *changed.findings,
         *consul.findings,
         *_refused_checks(loaded, plugins, checks),
@@ -161,7 +161,7 @@ def preview(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
 
 def _refused_checks(
     loaded: LoadedConfig, plugins: Plugins, checks: Mapping[str, StoredCheck]
-) -> Iterator[Finding]:
+) -> Iterator[KeyReport]:
     """Yield a finding for each valid check that this configuration does not let run."""
     config = loaded.config
     filed = _filed_checks(loaded)
@@ -172,7 +172,7 @@ def _refused_checks(
             prepare_check(complete_check(each.check, config), FROM_API, config, plugins.check_type)
         except (Rejected, ConfigError) as error:
             text = f"check {key}: {cannot_run_text(error)}"
-            yield Finding(Verdict.FAILS, f"check {key}", text, config.data_dir)
+            yield KeyReport(KeyStatus.FAILS, f"check {key}", text, config.data_dir)
 
 
 def error_text(error: OSError, own: Path) -> str:

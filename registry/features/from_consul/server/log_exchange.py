@@ -50,7 +50,7 @@ class _Listener(RpcServer):
         logger.debug("%s: peer=%s", reason, host)
 
 
-class Meeting:
+class LogExchange:
     def __init__(self, config: AgentConfig, own: Path, offer: Callable[[], Offer]) -> None:
         """`own` is the agent's directory. Raises `ConfigError`."""
         self._config = config

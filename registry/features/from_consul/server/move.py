@@ -21,7 +21,7 @@ from registry.agent.roles.server import open_store
 from registry.agent.snapshot_file import pieces
 from registry.config.data_dir import MEMBERS_FILE, MOVED
 from registry.config.loader import LoadedConfig
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig
 from registry.errors import StorageError
 from registry.features.from_consul.client.directory import error_text, import_directory
@@ -29,7 +29,7 @@ from registry.features.from_consul.file_backups import set_aside
 from registry.features.from_consul.server import rules
 from registry.features.from_consul.server.consul_log import ConsulLog, find_program, read_log
 from registry.features.from_consul.server.fence import MOVING, is_fenced, locked_log, write_fence
-from registry.features.from_consul.server.log_exchange import Meeting
+from registry.features.from_consul.server.log_exchange import LogExchange
 from registry.features.from_consul.snapshot.dump import convert, log_losses
 from registry.membership.addresses import format_address
 from registry.membership.serf.snapshot import replay
@@ -99,14 +99,14 @@ def move_server(loaded: LoadedConfig, plugins: Plugins) -> None:
     logger.info("moved from Consul; the way back is `registry to-consul`")
 
 
-def preview_move(loaded: LoadedConfig, plugins: Plugins) -> list[Finding]:
+def preview_move(loaded: LoadedConfig, plugins: Plugins) -> list[KeyReport]:
     """Check whether `move_server` can work on this host. Consul may still be running."""
     config = loaded.config
     try:
         program = _validated_program(loaded, plugins)
     except (StorageError, OSError) as error:
-        return [Finding(Verdict.FAILS, "data_dir", str(error), config.data_dir)]
-    found = Finding(Verdict.WORKS, f"move of a Consul server in place, with {program}")
+        return [KeyReport(KeyStatus.FAILS, "data_dir", str(error), config.data_dir)]
+    found = KeyReport(KeyStatus.WORKS, f"move of a Consul server in place, with {program}")
     return [each._replace(place=config.data_dir) for each in (found, *_warnings(config, plugins))]
 
 
@@ -125,19 +125,19 @@ def _validated_program(loaded: LoadedConfig, plugins: Plugins) -> str:
     return find_program(Path(config.data_dir))
 
 
-def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[Finding]:
+def _warnings(config: AgentConfig, plugins: Plugins) -> Iterator[KeyReport]:
     if config.retry_join_wan or _is_secondary(config) or _was_federated(config):
         reason = (
             "datacenters that still run Consul cannot be called, and get no changes of ACL "
             "policies from this one, even if some of their calls work"
         )
-        yield Finding(Verdict.WARNING, "other datacenters", reason)
+        yield KeyReport(KeyStatus.WARNING, "other datacenters", reason)
     if not _has_bridge(plugins):
         reason = (
             "if any client agent still runs Consul, it needs the plugin registry-consul-move "
             "here, with plugins.settings.consul-move.bridge = true"
         )
-        yield Finding(Verdict.WARNING, "Consul's client agents", reason)
+        yield KeyReport(KeyStatus.WARNING, "Consul's client agents", reason)
 
 
 def _was_federated(config: AgentConfig) -> bool:
@@ -280,7 +280,7 @@ class _Move:
             )
 
     async def _agree(self, former_cluster: str) -> rules.Found | rules.Follow:
-        meeting = Meeting(self._config, self._own, lambda: self._offer)
+        meeting = LogExchange(self._config, self._own, lambda: self._offer)
         answers: Mapping[str, rules.Answer] = {}
         sought: set[str] = set()
         logged = ""

@@ -27,7 +27,7 @@ from registry.raft.shell.engine.history.recovery import History
 from registry.raft.shell.engine.history.terms import store_terms
 from registry.raft.shell.engine.liveness.connectivity import Connectivity
 from registry.raft.shell.engine.ownership.bindings import BindingKeeper
-from registry.raft.shell.engine.snapshots.compaction import Trimming
+from registry.raft.shell.engine.snapshots.compaction import EngineCompaction
 from registry.raft.shell.engine.snapshots.loader import SnapshotLoader
 from registry.raft.shell.inbox import Inbox
 from registry.raft.shell.parts import ShellParts
@@ -66,13 +66,15 @@ class EngineCalls:
         self._inbox = inbox
         self._health = health
         self._loader = loader
-        self._era = era = core.config.era
+        self._log_generation = log_generation = core.config.log_generation
         tick_s = parts.settings.tick_ms / 1000
         self._lease_s = core.engine_lease_ticks * tick_s
         # A call times out after half the time for which a leader waits for the engine before it
         # resigns, so the leader can retry once.
         limit_s = core.patience_ticks * tick_s / 2
-        self._engine = LogConnection(parts.open_log, era.engine, era.name, limit_s)
+        self._engine = LogConnection(
+            parts.open_log, log_generation.engine, log_generation.name, limit_s
+        )
         self.connectivity = Connectivity(core, parts, inbox, self._engine, health)
         self.history = History(core, parts, inbox, health, self._engine, self._lease_s)
         self._binding = BindingKeeper(
@@ -185,7 +187,7 @@ class EngineCalls:
     async def _wait(self) -> None:
         """Wait for the next entry. If its notification is lost, the leader's heartbeat wakes us."""
         core = self._core
-        after = self._era.position_of(self._core.last_index)
+        after = self._log_generation.position_of(self._core.last_index)
 
         def is_due() -> bool:
             return core.is_overdue or core.role is RaftRole.CANDIDATE
@@ -206,7 +208,7 @@ class EngineCalls:
             if self._last[0] != index or self.history.is_in_doubt:
                 self._last = index, await self.history.compare(index)
             announced = self._core.announced_index  # a later heartbeat may be newer than the read
-            found = await self._engine.read(self._era.position_of(index) + 1)
+            found = await self._engine.read(self._log_generation.position_of(index) + 1)
             if not found and announced > index:
                 raise self.history.outdated()
             for start in range(0, len(found), BATCH_ENTRIES):
@@ -267,7 +269,7 @@ class EngineCalls:
         if await self.history.may_lead(name, epoch):
             await self._in_step(lambda: core.lead(epoch))
         if (holder := core.holder) is not None:
-            trimming = Trimming(self._engine, self._parts, core, holder, epoch, self._until)
+            trimming = EngineCompaction(self._engine, self._parts, core, holder, epoch, self._until)
             async with task_group() as group:
                 tasks = [
                     group.create_task(self._write(holder, epoch, trimming)),
@@ -286,7 +288,7 @@ class EngineCalls:
         await self._until(lambda: self._core.last_index >= holder.noop_index)
         await store_terms(self._engine, self._core.log, epoch, self._lease_s)
 
-    async def _write(self, holder: LeaseHolder, epoch: int, trimming: Trimming) -> None:
+    async def _write(self, holder: LeaseHolder, epoch: int, trimming: EngineCompaction) -> None:
         await trimming.may_append.wait()
         while self._core.holder is holder and not self._core.is_sealed:
             await self._until(lambda: holder.uncommitted or holder.reads)
@@ -323,7 +325,7 @@ class EngineCalls:
             raise
 
     async def _append(self, batch: Sequence[Entry], epoch: int) -> bool:
-        first = self._era.position_of(batch[0].index)
+        first = self._log_generation.position_of(batch[0].index)
         raw = records.encode_records(batch, self._last[1])
         try:
             await self._engine.append(epoch, first, raw)

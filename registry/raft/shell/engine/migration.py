@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 from registry.errors import EngineUnavailable
 from registry.raft.core import RaftCore
 from registry.raft.membership import Seal
-from registry.raft.messages import Era
+from registry.raft.messages import LogGeneration
 from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord
 from registry.raft.shell.engine.snapshots.loader import SnapshotLoader
@@ -21,13 +21,13 @@ LIMIT_S = 5.0
 _POLLING = Backoff(0.02, 0.5)
 
 
-def connected(parts: ShellParts, log: Seal | Era) -> aclosing[LogConnection]:
+def connected(parts: ShellParts, log: Seal | LogGeneration) -> aclosing[LogConnection]:
     return aclosing(LogConnection(parts.open_log, log.engine, log.name, LIMIT_S))
 
 
 async def create_log(parts: ShellParts, core: RaftCore, engine: str) -> Seal:
     """Create a log with a new name. Raises `EngineUnavailable`."""
-    number = core.config.era.number + 1
+    number = core.config.log_generation.number + 1
     name = f"{core.config.cluster_id or 'log'}-{number}-{parts.rng.getrandbits(48):012x}"
     seal = Seal(engine=engine, name=name, based_on=core.configuration.index)
     async with connected(parts, seal) as log:

@@ -157,7 +157,7 @@ class HeldLock:
         assert has_cause, f"the lock of {self._host} has vanished"
 
 
-def take_turn(cluster: Cluster, host: str) -> None:
+def wait_for_slice(cluster: Cluster, host: str) -> None:
     """Run a job under `registry lock`. The kernel's lock on a file shows whether it is alone."""
     began_s = time.monotonic()
     job = "echo STARTED; flock --nonblock job.lock sleep 10 || echo ANOTHER JOB RUNS"

@@ -92,7 +92,7 @@ class Run:
         for host in CLIENTS:
             jobs.append((self._files[host].step, 20))
             jobs.append((keys.HeldLock(cluster, host).step, 3))
-            jobs.append((partial(keys.take_turn, cluster, host), 5))
+            jobs.append((partial(keys.wait_for_slice, cluster, host), 5))
         queries: list[Job] = [(partial(self._watched.query, host), 0.2) for host in HOSTS]
         with self._repeating(queries) as queries_end:
             with self._repeating(jobs):

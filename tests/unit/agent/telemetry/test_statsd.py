@@ -13,7 +13,7 @@ from registry.agent.telemetry import statsd
 from registry.agent.telemetry.metrics import RECENT_VALUES, Metrics
 from registry.agent.telemetry.statsd_lines import DogStatsdLines, StatsdLines, packets
 from registry.config.telemetry import telemetry_warnings
-from registry.config.validation_report import Finding, Verdict
+from registry.config.validation_report import KeyReport, KeyStatus
 from registry.config.values import AgentConfig, Telemetry
 from registry.testing.in_process import agent_in_process
 from support.timing.waiting import until
@@ -166,5 +166,5 @@ async def test_a_sink_resolves_its_name_again(monkeypatch: pytest.MonkeyPatch) -
 def test_an_address_without_a_port_is_named() -> None:
     telemetry = Telemetry(statsd_address="box", statsite_address="[::1]:1")
     assert list(telemetry_warnings(AgentConfig(telemetry=telemetry))) == [
-        Finding(Verdict.NO_EFFECT, "telemetry.statsd_address", "'box' is not host:port"),
+        KeyReport(KeyStatus.NO_EFFECT, "telemetry.statsd_address", "'box' is not host:port"),
     ]

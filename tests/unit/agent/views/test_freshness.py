@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import pytest
 
-from registry.agent.views.freshness import CURRENT, Demand, may_answer
+from registry.agent.views.freshness import CURRENT, RequiredFreshness, may_answer
 from registry.agent.views.view import View
 from registry.state.base import CachePolicy, Query, ReadOptions, ReadResult
 from registry.state.kv import KvGet
@@ -40,10 +40,10 @@ def test_the_rule(row: str) -> None:
     given = dict(each.partition("=")[::2] for each in more)
     max_stale_ms = int(given["max"]) * 1000 if "max" in given else None
     options = ReadOptions(mode=mode, max_stale_ms=max_stale_ms)
-    demand = Demand.of(options, is_cached="cached" in given)
+    freshness = RequiredFreshness.of(options, is_cached="cached" in given)
     ttl_s = given.get("ttl", math.inf)
-    assert may_answer(demand, proved, float(age_s), True, float(ttl_s)) == (expected == "yes")
-    assert not may_answer(demand, proved, float(age_s), False, float(ttl_s))
+    assert may_answer(freshness, proved, float(age_s), True, float(ttl_s)) == (expected == "yes")
+    assert not may_answer(freshness, proved, float(age_s), False, float(ttl_s))
 
 
 @pytest.mark.parametrize(("contact_ms", "age_s"), [(0, 0), (200, 0), (3000, 3)])

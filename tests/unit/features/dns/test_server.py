@@ -33,7 +33,7 @@ from registry.features.dns import server
 from registry.features.dns.messages import read_question
 from registry.features.dns.server import DnsServer, open_socket
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import Urgency
+from registry.runtime.shares import Priority
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.testing.api_server import make_facade
@@ -368,13 +368,13 @@ async def test_a_lookup_may_be_refused_before_its_read(
     monkeypatch: pytest.MonkeyPatch, over_tcp: bool
 ) -> None:
     lanes = running_lanes()
-    take_turn = AsyncMock(side_effect=WaitedTooLong)
-    monkeypatch.setattr(lanes[Urgency.USUAL], "take_turn", take_turn)
+    wait_for_slice = AsyncMock(side_effect=WaitedTooLong)
+    monkeypatch.setattr(lanes[Priority.NORMAL], "wait_for_slice", wait_for_slice)
     backend = ScriptedBackend(lambda: ReadResult(index=1, value=[]))
     async with serving(make_facade(backend=backend)) as running:
         assert (await ask(running.port, over_tcp=over_tcp)).rcode() == Rcode.SERVFAIL
     assert not backend.options
-    assert not lanes[Urgency.USUAL]._open
+    assert not lanes[Priority.NORMAL]._open
 
 
 async def test_a_reload_changes_the_answers() -> None:

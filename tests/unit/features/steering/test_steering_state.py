@@ -13,9 +13,9 @@ from registry.features.appconfig.rollouts.storage import TRIALS
 from registry.features.appconfig.store.current import Current
 from registry.features.steering import storage
 from registry.features.steering.state import (
+    Blocker,
     EndDrain,
     ExpireDrain,
-    Obstacle,
     ReadDrains,
     ReadWeights,
     SetDrain,
@@ -178,8 +178,8 @@ def test_an_undrain_names_what_keeps_its_instances_out(replica: Replica) -> None
     outcome = undrain(replica, WEB)
     assert (outcome.instances, outcome.still_out) == (3, 2)
     assert outcome.obstacles == (
-        Obstacle("drain", Target(node="a1"), "disk"),
-        Obstacle("maintenance", Target(node="b1"), "kernel"),
+        Blocker("drain", Target(node="a1"), "disk"),
+        Blocker("maintenance", Target(node="b1"), "kernel"),
     )
     assert undrain(replica, Target(node="a1")).obstacles == ()
 

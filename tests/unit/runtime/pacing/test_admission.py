@@ -7,23 +7,23 @@ from types import SimpleNamespace
 import pytest
 
 from registry.runtime.pacing import admission
-from registry.runtime.shares import Urgency, current_caller
+from registry.runtime.shares import Priority, current_caller
 
 
 async def test_a_flood_of_vital_requests_takes_only_its_share(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    ran: list[Urgency] = []  # each takes more than a slice
+    ran: list[Priority] = []  # each takes more than a slice
     monkeypatch.setattr(admission, "time", SimpleNamespace(thread_time=lambda: len(ran)))
     lanes = admission.running_lanes()
     loop = asyncio.get_running_loop()
-    for urgency in Urgency:
+    for priority in Priority:
         for _ in range(200):
-            start = partial(loop.call_soon, ran.append, urgency)
-            lanes[urgency].enter(((),), start, pytest.fail)
+            start = partial(loop.call_soon, ran.append, priority)
+            lanes[priority].enter(((),), start, pytest.fail)
     while len(ran) < 600:  # noqa: ASYNC110 - one iteration at a time
         await asyncio.sleep(0)
-    assert ran[-30:] == [*Urgency] * 10
+    assert ran[-30:] == [*Priority] * 10
 
 
 async def test_a_limit_lasts_while_it_is_reached_and_requests_succeed(

@@ -5,17 +5,17 @@ from functools import partial
 
 import pytest
 
-from registry.runtime.pacing.input_slices import InputTurns
+from registry.runtime.pacing.input_slices import InputSlices
 
 
 async def test_a_step_runs_at_once_if_none_waits() -> None:
     done = list[str]()
-    assert InputTurns().call(("a",), partial(done.append, "a")) is None
+    assert InputSlices().call(("a",), partial(done.append, "a")) is None
     assert done == ["a"]
 
 
 async def test_a_caller_does_not_wait_for_all_steps_of_a_flood() -> None:
-    turns = InputTurns()
+    turns = InputSlices()
     done = list[str]()
     for _ in range(100):
         turns.defer(("flood",), partial(done.append, "flood"))
@@ -24,7 +24,7 @@ async def test_a_caller_does_not_wait_for_all_steps_of_a_flood() -> None:
 
 
 async def test_a_failed_or_cancelled_step_does_not_stop_the_others() -> None:
-    turns = InputTurns()
+    turns = InputSlices()
     done = list[str]()
     async with asyncio.TaskGroup() as group:
         cancelled = group.create_task(turns.run(("a",), partial(done.append, "cancelled")))

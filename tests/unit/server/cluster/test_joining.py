@@ -252,7 +252,7 @@ async def test_a_new_server_joins_a_cluster_that_has_used_an_engine(
             cluster.start(name, expect=3, engine="one")
         leader = await cluster.leader()
         await leader.server.write(KvSet(key=b"k", value=b"v"))
-        assert leader.driver.configuration.era.engine == "one"
+        assert leader.driver.configuration.log_generation.engine == "one"
         if returns_to_raft:
             await leader.driver.change_configuration(await leader.driver.prepare_seal(""))
         new = cluster.start("new")

@@ -20,7 +20,7 @@ from registry.raft.membership import (
     Remove,
     next_configuration,
 )
-from registry.raft.messages import Configuration, Era, Peer, VotingRole
+from registry.raft.messages import Configuration, LogGeneration, Peer, VotingRole
 from registry.server.cluster import reconcile
 from registry.server.cluster.liveness import RECONNECT_S, Liveness
 from registry.server.cluster.reconcile import (
@@ -463,17 +463,19 @@ async def test_a_renamed_server_is_not_removed_with_its_old_name(cluster: Cluste
     assert cluster.changes == []
 
 
-ENGINE = Era(1, "postgres", "a-log")
+ENGINE = LogGeneration(1, "postgres", "a-log")
 
 
 class TestAfterATakeover:
     @pytest.mark.parametrize(
         ("make", "configuration", "kept"),
         [
-            pytest.param(server_member, replace(ALONE, era=ENGINE), 1, id="takeover"),
-            pytest.param(server_member, replace(THREE, era=ENGINE), 0, id="one-lost-server"),
+            pytest.param(server_member, replace(ALONE, log_generation=ENGINE), 1, id="takeover"),
+            pytest.param(
+                server_member, replace(THREE, log_generation=ENGINE), 0, id="one-lost-server"
+            ),
             pytest.param(server_member, ALONE, 0, id="raft"),
-            pytest.param(client_member, replace(ALONE, era=ENGINE), 0, id="client"),
+            pytest.param(client_member, replace(ALONE, log_generation=ENGINE), 0, id="client"),
         ],
     )
     async def test_the_sessions_of_a_node_whose_name_returns_with_a_new_id(
@@ -497,7 +499,7 @@ class TestAfterATakeover:
     ) -> None:
         before = FakePool(server_member("b", address="::2"), *map(client_member, "cd"))
         await cluster.reconciler(before).pass_over_all()
-        cluster.configuration = replace(ALONE, era=ENGINE)
+        cluster.configuration = replace(ALONE, log_generation=ENGINE)
         clock = [0.0]
         pool = FakePool(FACTS.as_member())
         reconciler = cluster.reconciler(pool, monotonic=lambda: clock[0])
@@ -607,7 +609,7 @@ class TestRunning:
 
     async def test_the_first_client_starts_the_grace_of_the_others(self, cluster: Cluster) -> None:
         await cluster.reconciler(FakePool(*map(client_member, "cd"))).pass_over_all()
-        cluster.configuration, pool = replace(ALONE, era=ENGINE), FakePool()
+        cluster.configuration, pool = replace(ALONE, log_generation=ENGINE), FakePool()
         reconciler = cluster.reconciler(pool, interval_s=3600)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(reconciler.run())

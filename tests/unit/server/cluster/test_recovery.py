@@ -19,8 +19,8 @@ from registry.raft.messages import (
     Configuration,
     Entry,
     EntryKind,
-    Era,
     HardState,
+    LogGeneration,
     LogPosition,
     Peer,
     SnapshotMeta,
@@ -504,15 +504,15 @@ def stop_in_migration(disk: Disk, stage: str) -> None:
     if stage == "before":
         return
     log = DiskLog(disk.store)
-    era = Era(1, "lost", "log", LogPosition(3, 3))
-    sealed = Configuration(THREE.servers, 3, era)
+    log_generation = LogGeneration(1, "lost", "log", LogPosition(3, 3))
+    sealed = Configuration(THREE.servers, 3, log_generation)
     seal = Entry(3, 3, EntryKind.CONFIGURATION, encode_configuration(sealed))
     log.save(None, [seal, Entry(4, 4, EntryKind.NOOP)])
     if stage != "sealed":
         StateMachine(disk.store, report=log_failure).apply(log.entries(1, 4, 1 << 20))
         log.finish_install(SnapshotMeta("3-3", 3, 3, sealed))
     if stage == "engine":
-        term = era.first_term + 2
+        term = log_generation.first_term + 2
         data = encode_command(command(b"k", b"engine").stamped(1))
         log.save(HardState(term), [Entry(4, term, EntryKind.COMMAND, data)])
 
@@ -538,6 +538,6 @@ async def test_survivors_of_a_migration_continue_on_raft(stages: str, tmp_path: 
     async with servers.running():
         leader = await servers.leader("a", "b")
         await leader.barrier()
-        assert not leader.configuration.era.engine
+        assert not leader.configuration.log_generation.engine
         latest = b"engine" if "engine" in stages else b"raft"
         assert disks["a"].value(b"k") == disks["b"].value(b"k") == latest

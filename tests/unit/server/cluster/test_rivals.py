@@ -15,7 +15,7 @@ from registry.server.cluster.former_servers import (
     add_former_servers,
     read_former_servers,
 )
-from registry.server.cluster.split_brain import Rivals
+from registry.server.cluster.split_brain import SplitBrainGuard
 from registry.values.members import MemberStatus
 
 OWN = Peer("own", "10.0.0.1:8300")
@@ -40,7 +40,7 @@ async def first_round(
     former = FormerServers()
     if former_age_s is not None:
         former = FormerServers((OTHER,), time.time() - former_age_s)
-    rivals = Rivals(
+    rivals = SplitBrainGuard(
         consensus=consensus,
         former=former,
         servers=lambda: [Mock(id="other", rpc_address=OTHER.address, status=MemberStatus.ALIVE)],
@@ -71,8 +71,8 @@ CASES = {
 
 @pytest.mark.parametrize("name", CASES)
 async def test_only_a_proven_leader_of_another_side_counts(name: str) -> None:
-    situation, is_asked, is_rival = CASES[name]
-    assert await first_round(**situation) == (is_asked, is_rival)
+    situation, is_asked, is_other_leader = CASES[name]
+    assert await first_round(**situation) == (is_asked, is_other_leader)
 
 
 def test_a_repeated_recovery_remembers_the_servers_of_the_first(tmp_path: Path) -> None:

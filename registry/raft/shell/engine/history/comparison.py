@@ -10,7 +10,7 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.shell.disk import DiskLog
 from registry.raft.shell.engine import records
 from registry.raft.shell.engine.connection import LogConnection
-from registry.raft.shell.engine.history.engine_generation import Generations
+from registry.raft.shell.engine.history.engine_generation import EngineGenerations
 from registry.raft.shell.engine.history.terms import has_other_terms
 from registry.raft.shell.inbox import Inbox
 
@@ -34,15 +34,15 @@ class Comparison:
         disk: DiskLog,
         inbox: Inbox,
         engine: LogConnection,
-        generations: Generations,
+        generations: EngineGenerations,
     ) -> None:
         self._core = core
         self._disk = disk
         self._inbox = inbox
         self._engine = engine
         self._generations = generations
-        self._era = core.config.era
-        self.offset = self._era.seal.index - 1  # log index = engine position + offset
+        self._log_generation = core.config.log_generation
+        self.offset = self._log_generation.seal.index - 1  # log index = engine position + offset
         self.end = 0  # the engine's last position, as `find_end` last found it
         core.differs_from_engine = disk.engine_notes.is_diverged
 
@@ -51,7 +51,7 @@ class Comparison:
         position = index - self.offset
         if not (found := await self._records_up_to(position)):
             end, _ = await self.find_end(position)
-            raise EntriesLost(self._era.engine, self._lost_text(end))
+            raise EntriesLost(self._log_generation.engine, self._lost_text(end))
         await self._generations.validate()
         if not await self._agrees(position, found):
             self._set_diverged(True)
@@ -135,13 +135,13 @@ class Comparison:
 
     def _lost_text(self, end: int) -> str:
         host = self._engine.host
-        name = self._era.name
+        name = self._log_generation.name
         if not end:
             return f"{host} has no log {name}; all servers need settings for the same database"
         return f"the log at {host} has lost the entries after {self.offset + end}"
 
     def damaged(self, index: int) -> EngineUnavailable:
-        where = f"its log {self._era.name} at {self._engine.host}"
+        where = f"its log {self._log_generation.name} at {self._engine.host}"
         return self._engine.error(f"{where} does not continue entry {index} correctly; {MANUAL}")
 
     def _set_diverged(self, is_diverged: bool) -> None:

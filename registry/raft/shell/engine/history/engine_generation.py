@@ -1,10 +1,10 @@
 """Detects an old database primary that comes back after a failover, with outdated data.
 
-The log's *generation* rises with each failover. Each server keeps the highest generation on its
+The *engine generation* rises with each failover. Each server keeps the highest generation on its
 disk, and refuses a database with a lower one.
 
 The engine's own count (`EngineDescription.generation`) starts again when a database is rebuilt from
-a dump. So the log's generation is stored in an item, which the dump includes, and rises along with
+a dump. So the engine generation is stored in an item, which the dump includes, and rises along with
 the engine's count.
 """
 
@@ -33,7 +33,7 @@ class _Stored(msgspec.Struct, frozen=True):
     of_engine: int = 0  # the engine's own failover count when this item was written
 
 
-class Generations:
+class EngineGenerations:
     """Tracks one log's generation (failover count). It is 0 if the engine counts no failovers."""
 
     def __init__(self, engine: LogConnection, disk: DiskLog, sync: Callable[[], None]) -> None:

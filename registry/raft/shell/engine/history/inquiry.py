@@ -14,7 +14,7 @@ from registry.raft.messages import (
     Sealed,
 )
 from registry.raft.shell.engine.connection import LogConnection
-from registry.raft.shell.engine.history.engine_generation import Generations
+from registry.raft.shell.engine.history.engine_generation import EngineGenerations
 from registry.raft.shell.parts import ShellParts
 from registry.runtime.tasks import is_set_within
 
@@ -33,7 +33,7 @@ class Inquiry:
         core: ExternalLogCore,
         parts: ShellParts,
         engine: LogConnection,
-        generations: Generations,
+        generations: EngineGenerations,
         limit_s: float,
     ) -> None:
         """`limit_s` is how long an inquiry waits for a silent server."""

@@ -20,7 +20,7 @@ from registry.raft.membership import find_server, voter_ids
 from registry.raft.messages import LogQuestion, LogReport, Probe, Sealed
 from registry.raft.shell.engine.connection import LogConnection, new_holder_name
 from registry.raft.shell.engine.history.comparison import MANUAL, Comparison, EntriesLost
-from registry.raft.shell.engine.history.engine_generation import Generations
+from registry.raft.shell.engine.history.engine_generation import EngineGenerations
 from registry.raft.shell.engine.history.inquiry import Inquiry
 from registry.raft.shell.engine.history.refill import Refill
 from registry.raft.shell.inbox import Inbox
@@ -58,8 +58,10 @@ class History:
         self._health = health
         self._engine = engine
         self._lease_s = lease_s
-        self._era = core.config.era
-        self.generations = Generations(engine, parts.log, lambda: inbox.submit(core.request_sync))
+        self._log_generation = core.config.log_generation
+        self.generations = EngineGenerations(
+            engine, parts.log, lambda: inbox.submit(core.request_sync)
+        )
         self._comparison = Comparison(core, parts.log, inbox, engine, self.generations)
         self.inquiry = Inquiry(core, parts, engine, self.generations, lease_s / 2)
         self._doubts = 0
@@ -83,7 +85,9 @@ class History:
                 self._health.resume_serving("diverged")
 
     def receive(self, message: LogQuestion | LogReport | Probe | Sealed) -> None:
-        is_other_log = not (isinstance(message, Sealed) or self._era.has_term(message.term))
+        is_other_log = not (
+            isinstance(message, Sealed) or self._log_generation.has_term(message.term)
+        )
         if is_other_log or not self._core.is_addressee(message):
             return
         generation = self.generations.highest
@@ -184,7 +188,7 @@ class History:
             if self._spare[0] < generation:
                 self._spare = generation, term + _SPARE_EPOCHS
         term = max(term, self._spare[1])
-        if self._era.first_term + epoch > term:
+        if self._log_generation.first_term + epoch > term:
             return True
         await self._engine.release(holder)
         await self._engine.release((await self._claim_after(term))[0])
@@ -199,8 +203,8 @@ class History:
             )
 
     def _highest_term(self, reports: Iterable[LogReport]) -> int:
-        terms = (each.term for each in reports if self._era.has_term(each.term))
-        return max(self._core.term, self._era.first_term, *terms)
+        terms = (each.term for each in reports if self._log_generation.has_term(each.term))
+        return max(self._core.term, self._log_generation.first_term, *terms)
 
     def _absent_voters(self, reports: Iterable[LogReport]) -> list[str]:
         present = {self._core.id, *(each.sender for each in reports)}
@@ -218,7 +222,7 @@ class History:
         while True:
             holder = new_holder_name(self._parts)
             epoch = await self._engine.claim(holder, self._lease_s)
-            if not epoch or self._era.first_term + epoch > term:
+            if not epoch or self._log_generation.first_term + epoch > term:
                 return holder, epoch
             await self._engine.release(holder)
 

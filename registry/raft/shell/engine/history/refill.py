@@ -27,7 +27,9 @@ class Refill:
         self._holder = holder
         self._epoch = epoch
         self._lease_s = lease_s
-        self._offset = core.config.era.seal.index - 1  # log index = engine position + offset
+        self._offset = (
+            core.config.log_generation.seal.index - 1
+        )  # log index = engine position + offset
 
     async def run(self, end: int, checksum: int) -> None:
         """Append our entries after the engine's last record at `end`. Raises `AppendRefused`."""
@@ -65,7 +67,7 @@ class Refill:
         log = self._core.log
         index = self._offset + end + 1
         if not end:
-            return [records.first_record(self._core.config.era.name)]
+            return [records.first_record(self._core.config.log_generation.name)]
         if index < log.first_index:
             indexes = range(index, min(index + BATCH_ENTRIES, log.first_index))
             return records.encode_gap([(each, log.term(each) or 0) for each in indexes], checksum)

@@ -41,18 +41,18 @@ async def abandon(parts: ShellParts, core: RaftCore, left: LeftLog) -> None:
     owner = Owner(core.config.cluster_id, FINAL_TERM, is_abandoned=True)
     for retries in itertools.count():
         try:
-            async with connected(parts, left.era) as engine:
+            async with connected(parts, left.log_generation) as engine:
                 is_marked = await _mark(engine, parts, left, owner, lease_s)
             break
         except EngineUnavailable:
             await asyncio.sleep(Backoff(2 * lease_s, _PAUSE_MAX_S).pause_s(retries))
     if is_marked:
-        logger.info("marked the former log as abandoned: log=%s", left.era.name)
+        logger.info("marked the former log as abandoned: log=%s", left.log_generation.name)
     else:
         logger.warning(
             "the former log is unchanged, because other servers may use it; if none does, delete "
             "it, or new servers would take it over: log=%s",
-            left.era.name,
+            left.log_generation.name,
         )
     parts.log.note(replace(parts.log.engine_notes, left_log=None))
 

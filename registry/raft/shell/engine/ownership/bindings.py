@@ -28,7 +28,7 @@ from registry.errors import EngineUnavailable
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.shell.disk import Owner
 from registry.raft.shell.engine.connection import LogConnection
-from registry.raft.shell.engine.history.engine_generation import Generations
+from registry.raft.shell.engine.history.engine_generation import EngineGenerations
 from registry.raft.shell.engine.liveness.presence import Presence, Survey
 from registry.raft.shell.engine.ownership.names import ClusterName, NameRecord
 from registry.raft.shell.parts import ShellParts
@@ -127,7 +127,7 @@ class BindingKeeper:
         parts: ShellParts,
         core: ExternalLogCore,
         health: EngineHealth,
-        generations: Generations,
+        generations: EngineGenerations,
         sync: Callable[[], None],
     ) -> None:
         """`sync` starts a sync of the disk."""
@@ -253,7 +253,7 @@ class BindingKeeper:
         log.
         """
         config = self._core.config
-        own = NameRecord(config.era.name, config.cluster_id)
+        own = NameRecord(config.log_generation.name, config.cluster_id)
         while True:
             try:
                 await self.restore_owner()
@@ -276,7 +276,7 @@ class BindingKeeper:
                 await self._engine.put_json(OWNER_KEY, known, version=version)
 
     async def _take_name(self, own: NameRecord) -> str:
-        engine = self._core.config.era.engine
+        engine = self._core.config.log_generation.engine
         async with aclosing(ClusterName(self._parts, engine, 2 * self._lease_s)) as name:
             record = await name.read()
             is_own = record is not None and record.log == own.log

@@ -69,14 +69,14 @@ async def has_cluster(parts: ShellParts, engine: str) -> bool:
             return not (owner and owner.is_abandoned) and await is_in_use(log)
 
 
-class Founding:
+class EngineBootstrap:
     """Creates or takes over the log for a new cluster that is configured with an engine."""
 
     def __init__(self, parts: ShellParts, core: RaftCore, loader: SnapshotLoader) -> None:
         self._parts = parts
         self._core = core
         self._loader = loader
-        self._engine = core.configuration.era.engine
+        self._engine = core.configuration.log_generation.engine
         self._cluster_id = core.config.cluster_id
         self._lease_s = parts.seconds(LEASE_FACTOR * core.config.stickiness_ticks)
         self._seal: Seal | None = None
@@ -100,7 +100,7 @@ class Founding:
                 await asyncio.sleep(self._lease_s / _RETRIES_PER_LEASE)
             except RegistryError:  # the first entry of this term is not committed yet
                 await asyncio.sleep(self._parts.seconds(1))
-            if self._parts.log.era.number:
+            if self._parts.log.log_generation.number:
                 return
 
     async def take_over(self, *, force: bool) -> None:
@@ -121,7 +121,7 @@ class Founding:
     async def _perform(self, takeover: Takeover) -> None:
         manifest = await self._loader.find(takeover.engine)
         servers = self._core.configuration.servers
-        await takeover.perform(manifest.meta.configuration.era, manifest, servers)
+        await takeover.perform(manifest.meta.configuration.log_generation, manifest, servers)
 
     async def _find_or_create(self) -> bool:
         """Take over the log registered under our cluster's name, or create a log if there is none.

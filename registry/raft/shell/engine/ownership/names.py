@@ -82,7 +82,7 @@ async def is_in_use(engine: LogConnection) -> bool:
     if (manifest := await read_manifest(engine)) is None:
         return True
     end = await read_end(engine, manifest)
-    return end.configuration.era == manifest.meta.configuration.era
+    return end.configuration.log_generation == manifest.meta.configuration.log_generation
 
 
 class ClusterName:

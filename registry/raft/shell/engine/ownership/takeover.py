@@ -14,7 +14,7 @@ from registry.errors import Rejected
 from registry.hooks import AppendRefused, LogTrimmed
 from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.membership import encode_configuration, voter_ids
-from registry.raft.messages import Configuration, Entry, EntryKind, Era, Peer
+from registry.raft.messages import Configuration, Entry, EntryKind, LogGeneration, Peer
 from registry.raft.shell.disk import Owner
 from registry.raft.shell.engine import records
 from registry.raft.shell.engine.connection import LogConnection, new_holder_name
@@ -75,17 +75,21 @@ class Takeover(msgspec.Struct, frozen=True):
 
     async def read_unsealed(self, manifest: Manifest, known: LogEnd | None = None) -> LogEnd:
         end = await read_end(self.engine, manifest, known)
-        era = manifest.meta.configuration.era
-        following = end.configuration.era
-        if following != era:
+        log_generation = manifest.meta.configuration.log_generation
+        following = end.configuration.log_generation
+        if following != log_generation:
             raise self.engine.error(
-                f"the cluster has moved to {following.engine or 'raft'}, so its log {era.name} "
-                "is outdated; correct log_engine, or delete that log to start an empty cluster"
+                f"the cluster has moved to {following.engine or 'raft'}, so its log "
+                f"{log_generation.name} is outdated; correct log_engine, or delete that log to "
+                "start an empty cluster"
             )
         return end
 
     async def perform(
-        self, era: Era, manifest: Manifest | None, successors: tuple[Peer, ...] = ()
+        self,
+        log_generation: LogGeneration,
+        manifest: Manifest | None,
+        successors: tuple[Peer, ...] = (),
     ) -> Owner:
         """Take over the log, and make `successors` the cluster's servers.
 
@@ -96,16 +100,18 @@ class Takeover(msgspec.Struct, frozen=True):
         end = await self.read_unsealed(manifest) if manifest else None
         holder = new_holder_name(self.parts)
         epoch = await self._claim(holder)
-        term = era.first_term + epoch
+        term = log_generation.first_term + epoch
         if manifest is not None:
             end = await self.read_unsealed(manifest, end)
             if servers := successors or self._alone_unless_voter(end.configuration):
-                await self._append(Configuration(servers, era=era), end, epoch)
+                await self._append(
+                    Configuration(servers, log_generation=log_generation), end, epoch
+                )
         owner = await self._next_owner(term, tuple(server.id for server in successors), holder)
         if not await self.engine.put_json(OWNER_KEY, owner, epoch=epoch):
             raise self.engine.error(_OVERTAKEN)
         await self.engine.release(holder)
-        logger.warning("took over the log from its former servers: log=%s", era.name)
+        logger.warning("took over the log from its former servers: log=%s", log_generation.name)
         return owner
 
     async def _next_owner(self, term: int, successors: tuple[str, ...] = (), id: str = "") -> Owner:
@@ -124,9 +130,9 @@ class Takeover(msgspec.Struct, frozen=True):
         raise self.engine.error("another server still leads on this log; stop it")
 
     async def _append(self, configuration: Configuration, end: LogEnd, epoch: int) -> None:
-        era = configuration.era
-        index = era.seal.index + end.position
-        term = era.first_term + epoch
+        log_generation = configuration.log_generation
+        index = log_generation.seal.index + end.position
+        term = log_generation.first_term + epoch
         entry = Entry(index, term, EntryKind.CONFIGURATION, encode_configuration(configuration))
         raw = records.encode_records([entry], end.checksum)
         try:
@@ -151,12 +157,12 @@ async def take_over_with_data(
     # If the engine has lost entries, append no list of servers: it would take a lost entry's index,
     # and the logs would diverge.
     manifest = None if await _lacks_entries(engine, core) else await read_manifest(engine)
-    owner = await takeover.perform(core.config.era, manifest)
+    owner = await takeover.perform(core.config.log_generation, manifest)
     await engine.put_json(binding_key(core.id), own_binding(parts, owner, core.durable_index))
 
 
 async def _lacks_entries(engine: LogConnection, core: ExternalLogCore) -> bool:
     try:
-        return not await engine.read(core.config.era.position_of(core.last_index))
+        return not await engine.read(core.config.log_generation.position_of(core.last_index))
     except LogTrimmed:
         return False

@@ -51,7 +51,7 @@ _INTERVALS_PER_CHECK = 120
 _RETRY_S = 0.1
 
 
-class Trimming:
+class EngineCompaction:
     """Stores snapshots and trims the engine's log during one leadership.
 
     `until` waits for a condition, which the Raft loop checks after each step.
@@ -80,7 +80,7 @@ class Trimming:
         self._looks = 0  # calls of `_look` since the checksum was verified
         #: Set once entries may be appended. A new cluster must store its first snapshot before.
         self.may_append = asyncio.Event()
-        if not core.last_index == core.config.era.seal.index <= _NEW_CLUSTER_ENTRIES:
+        if not core.last_index == core.config.log_generation.seal.index <= _NEW_CLUSTER_ENTRIES:
             self.may_append.set()
 
     async def run(self, health: EngineHealth) -> None:

@@ -42,7 +42,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def position(self) -> int:
         """The position of the snapshot's last entry in the engine's log."""
-        return self.meta.configuration.era.position_of(self.meta.index)
+        return self.meta.configuration.log_generation.position_of(self.meta.index)
 
     @property
     def keys(self) -> list[str]:
