@@ -52,7 +52,8 @@ from registry.errors import (
 from registry.rpc.connection import Connection
 from registry.rpc.pool import Pool
 from registry.runtime.backoff import Backoff
-from registry.runtime.shares import CallBudget, current_caller
+from registry.runtime.fairness.call_budget import CallBudget
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within
 from registry.server.datacenters import RemoteBackend

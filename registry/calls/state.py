@@ -9,7 +9,7 @@ from registry.acl.filtered_results import Filtered
 from registry.calls.base import CallTarget, LeaderCall, decode, encode
 from registry.enums import ReadMode
 from registry.runtime.background import in_background
-from registry.runtime.shares import has_written
+from registry.runtime.write_outcome import has_written
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
 from registry.state.machine import encode_command, encode_query

@@ -33,7 +33,8 @@ from registry.http.requests.targets import in_datacenter, origin_of, validate_da
 from registry.http.responses.public_paths import reference
 from registry.plugin_api import Api
 from registry.plugins.applications import IsolatedRoute
-from registry.runtime.shares import current_caller, has_written
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.write_outcome import has_written
 
 AMBIGUOUS_PATH = (
     "The path is ambiguous: remove the escaped dots, doubled slashes, backslashes and control "

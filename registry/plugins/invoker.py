@@ -20,7 +20,8 @@ from registry.plugins.threads import OUTSTANDING_MAX, WAITING_MAX, PluginThreads
 from registry.plugins.workers import WORKERS_MAX, Call, WorkerPool
 from registry.runtime import start_state
 from registry.runtime.exceptions import message_of, result_of, with_message
-from registry.runtime.shares import Budget, current_caller
+from registry.runtime.fairness.budget import Budget
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.runtime.supervisor import RECOVERY_S, current_supervisor
 
 logger = logging.getLogger("registry.plugins")

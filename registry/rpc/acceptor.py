@@ -16,15 +16,12 @@ from registry.rpc.other_protocols import FindProtocol, ForeignCallers, ForeignSe
 from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
 from registry.rpc.stream import Hello
+from registry.runtime.fairness.budget import Budget
+from registry.runtime.fairness.call_budget import QUEUED_BYTES_MAX, CallBudget
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.listener import Accepted
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.input_slices import InputSlices
-from registry.runtime.shares import (
-    QUEUED_BYTES_MAX,
-    Budget,
-    CallBudget,
-    Priority,
-)
 from registry.values.telemetry.publisher import Publisher
 from registry.values.telemetry.recorder import Recorder
 

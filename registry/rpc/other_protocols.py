@@ -21,16 +21,11 @@ from registry.errors import LocalProtocolError, RegistryError, Rejected, RemoteP
 from registry.rpc.security import RpcSecurity
 from registry.rpc.settings import CALLS_SCALE, RpcServerSettings
 from registry.runtime.exceptions import in_own_task
+from registry.runtime.fairness.budget import Budget, Claim, expire
+from registry.runtime.fairness.call_budget import CallBudget
+from registry.runtime.fairness.flow_keys import FlowKey, current_caller
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.listener import Accepted
-from registry.runtime.shares import (
-    Budget,
-    CallBudget,
-    Claim,
-    FlowKey,
-    Priority,
-    current_caller,
-    expire,
-)
 from registry.runtime.tasks import run_on, task_group
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ the request or disconnects. If a peer does not read its answers, the server stop
 requests, so that neither side buffers without limit.
 
 Without TLS or a gossip key, any host may connect. So callers get fair shares of connections, calls
-and memory (`registry.runtime.shares`). A connection that is verified to come from a server of the
+and memory (`registry.runtime.fairness`). A connection that is verified to come from a server of the
 cluster (`Identify`) has no limit. That server's other connections carry forwarded requests, and
 share a separate budget: its *reserve*. All but the verified connections take turns at having their
 input parsed, and are not read while they wait.

@@ -19,16 +19,14 @@ from registry.rpc.connection import GATHERED_BYTES_MAX, SEND_BUFFER_BYTES
 from registry.rpc.faults import fault_of
 from registry.rpc.security import AuthorityPending
 from registry.rpc.stream import Hello, Side, Stream, StreamPhase
-from registry.runtime.fair_queue import Flow, Ticket
+from registry.runtime.fairness.budget import Claim
+from registry.runtime.fairness.call_budget import CallBudget
+from registry.runtime.fairness.fair_queue import Flow, Ticket
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.admission import Lane, running_lanes
-from registry.runtime.shares import (
-    CallBudget,
-    Claim,
-    Priority,
-    current_caller,
-    error_for_caller,
-)
+from registry.runtime.write_outcome import error_for_caller
 from registry.values.sizes.limits import CALL
 from registry.values.sizes.value_room import LARGEST
 from registry.values.wire.first_bytes import is_own_first_byte

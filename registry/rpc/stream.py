@@ -168,7 +168,7 @@ class ConnectionLimits(msgspec.Struct, frozen=True):
     #: The largest Hello. This limits what is buffered for a host that is not yet accepted.
     hello_bytes_max: int = 4096
     #: The most open requests on one connection. An agent allows its clients fewer than this
-    #: (`registry.runtime.shares`), which leaves room for the agent's own calls.
+    #: (`registry.runtime.fairness`), which leaves room for the agent's own calls.
     requests_max: int = 32_768
 
 

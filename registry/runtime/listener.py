@@ -29,10 +29,12 @@ from typing import Any, Final, NamedTuple, override
 from weakref import WeakValueDictionary
 
 from registry.runtime import open_files
-from registry.runtime.fair_queue import Flow, Ticket
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.fair_queue import Flow, Ticket
+from registry.runtime.fairness.flow_keys import FlowKey, caller_at
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import Lane, running_lanes
-from registry.runtime.shares import Budget, Claim, FlowKey, Priority, caller_at
 
 logger = logging.getLogger("registry.runtime.listener")
 

@@ -5,9 +5,11 @@ limit (`registry.runtime.listener`). The rest is the reserve for the store, chec
 connections.
 """
 
+import asyncio
 import sys
 from contextlib import suppress
 from typing import Final
+from weakref import WeakValueDictionary
 
 if sys.platform != "win32":  # the CLI also imports this module on Windows
     import resource
@@ -67,3 +69,14 @@ def outgoing_max(purpose: str) -> int:
 
 def _bounded(files: int) -> int:
     return FILES_MAX if files == resource.RLIM_INFINITY else min(files, FILES_MAX)
+
+
+_outgoing: WeakValueDictionary[tuple[int, str], asyncio.Semaphore] = WeakValueDictionary()
+
+
+def outgoing_slots(purpose: str) -> asyncio.Semaphore:
+    """Return the semaphore for one purpose of `OUTGOING_PARTS`, in this event loop."""
+    key = id(asyncio.get_running_loop()), purpose
+    if (slots := _outgoing.get(key)) is None:
+        slots = _outgoing[key] = asyncio.Semaphore(outgoing_max(purpose))
+    return slots

@@ -31,9 +31,10 @@ from msgspec import Raw, msgpack
 
 from registry.errors import InvalidInput, LocalProtocolError, OverLimit, Unavailable
 from registry.runtime import memory, sandbox_child, start_state
+from registry.runtime.fairness.budget import Budget
+from registry.runtime.fairness.call_budget import CALL_BYTES
 from registry.runtime.process_names import named
 from registry.runtime.sandbox_child import Job, Reply, decoders, over_limit, receive, send
-from registry.runtime.shares import CALL_BYTES, Budget
 from registry.runtime.tasks import shielded
 
 Arguments = TypeVarTuple("Arguments")

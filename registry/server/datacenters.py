@@ -36,7 +36,7 @@ from registry.errors import (
 )
 from registry.rpc.pool import Pool, RpcPoolSettings
 from registry.rpc.stream import Hello
-from registry.runtime.shares import CallBudget
+from registry.runtime.fairness.call_budget import CallBudget
 from registry.server.peers.fair_calls import FairTarget
 from registry.server.peers.members import ServerMember, server_of
 from registry.server.peers.server_list import ServerList

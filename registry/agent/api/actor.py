@@ -33,7 +33,10 @@ from registry.errors import (
     Unavailable,
 )
 from registry.plugin_api import Read, Result
-from registry.runtime.shares import CallBudget, FlowKey, Priority, current_caller, has_written
+from registry.runtime.fairness.call_budget import CallBudget
+from registry.runtime.fairness.flow_keys import FlowKey, current_caller
+from registry.runtime.fairness.priority import Priority
+from registry.runtime.write_outcome import has_written
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused, WriteOrigin
 from registry.state.machine import decode_command, decode_query, encode_command, encode_query
 from registry.values.acl import HIDDEN

@@ -30,7 +30,7 @@ from registry.plugin_api import (
     Releases,
     Timeline,
 )
-from registry.runtime.shares import CallBudget
+from registry.runtime.fairness.call_budget import CallBudget
 from registry.state.base import ReadOptions, WriteOrigin
 
 

@@ -5,7 +5,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
-from registry.runtime.shares import expire
+from registry.runtime.fairness.budget import expire
 
 
 class GroupLock(asyncio.Lock):

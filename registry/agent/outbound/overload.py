@@ -15,7 +15,7 @@ from types import TracebackType
 
 from registry.agent.clock import Clock, ScheduledCall
 from registry.errors import Overloaded
-from registry.runtime.shares import expire
+from registry.runtime.fairness.budget import expire
 
 #: `TargetTimeout` splits its time limit into this many consecutive timers.
 STEPS = 20

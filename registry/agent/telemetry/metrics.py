@@ -20,7 +20,7 @@ import msgspec
 from registry.agent.telemetry import runtime as runtime_metrics
 from registry.agent.telemetry.slow_collector import SlowCollector
 from registry.config.values import AgentConfig
-from registry.runtime import fair_queue
+from registry.runtime.fairness import fair_queue
 from registry.values.telemetry.metric_specs import MetricSpec
 
 INTERVAL_S = 10

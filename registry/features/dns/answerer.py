@@ -53,10 +53,12 @@ from registry.features.dns.resolver import (
 )
 from registry.features.dns.rules import Rules
 from registry.membership.addresses import format_address
+from registry.runtime.fairness.budget import Budget
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.log_limiter import LogLimiter
 from registry.runtime.pacing.admission import running_lanes
 from registry.runtime.pacing.input_slices import InputSlices
-from registry.runtime.shares import Budget, Priority, current_caller
 from registry.runtime.single_flight import SingleFlight
 from registry.state.base import ReadOptions, ReadResult
 from registry.state.catalog.queries import NodeServices

@@ -30,7 +30,7 @@ from registry.features.dns.records import AnswerRecord, Record, make_record, nam
 from registry.features.dns.resolver import Reply
 from registry.features.dns.rules import Rules
 from registry.runtime.background import in_background
-from registry.runtime.shares import outgoing_slots
+from registry.runtime.open_files import outgoing_slots
 
 logger = logging.getLogger("registry.agent.dns")
 

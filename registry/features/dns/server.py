@@ -17,10 +17,10 @@ from registry.agent.process.listen_sockets import ListenAddress, bound_socket, c
 from registry.features.dns.answerer import Answerer
 from registry.features.dns.messages import QUESTION_BYTES_MAX, DnsRequest
 from registry.membership.addresses import format_address
+from registry.runtime.fairness.flow_keys import caller_at, current_caller
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
 from registry.runtime.open_files import BACKLOG
 from registry.runtime.pacing.admission import SLICE_S
-from registry.runtime.shares import caller_at, current_caller
 
 logger = logging.getLogger("registry.agent.dns")
 

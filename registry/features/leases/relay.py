@@ -27,7 +27,8 @@ from registry.features.leases.state import (
     RenewLease,
     key_of,
 )
-from registry.runtime.shares import FairOrder, current_caller
+from registry.runtime.fairness.fair_order import FairOrder
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.runtime.tasks import task_group
 from registry.state.base import Refused
 from registry.values.leases import Lease

@@ -16,11 +16,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from registry.runtime.fair_queue import Flow, Ticket
+from registry.runtime.fairness.fair_queue import Flow, Ticket
+from registry.runtime.fairness.flow_keys import FlowKey
+from registry.runtime.fairness.priority import HIGH_PRIORITY_BYTES_MAX, Priority
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.admission import Lane, Lanes
 from registry.runtime.pacing.bursts import WAITING_MAX, BurstQueue
-from registry.runtime.shares import HIGH_PRIORITY_BYTES_MAX, FlowKey, Priority
 
 #: Path prefixes that get priority under load, because losing such a request would end a session, an
 #: instance or the agent itself.

@@ -20,9 +20,10 @@ from registry.http.connections.admission import (
 )
 from registry.http.connections.heads import closing_response, last_response
 from registry.http.dispatch.pipeline import RequestPipeline
-from registry.runtime.fair_queue import Flow
+from registry.runtime.fairness.fair_queue import Flow
+from registry.runtime.fairness.flow_keys import FlowKey
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.listener import AcceptDecision
-from registry.runtime.shares import FlowKey, Priority
 
 _HEAD_BYTES_MAX: Final = 4 << 10
 

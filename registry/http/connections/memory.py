@@ -1,7 +1,8 @@
 """Limits the memory that all connections hold together: large requests, and slowly read responses.
 
 Each connection has limits of its own, but a client can open many. Beyond the totals, the address
-that holds the most loses its largest request or response (`registry.runtime.shares.Budget`).
+that holds the most loses its largest request or response
+(`registry.runtime.fairness.budget.Budget`).
 """
 
 from collections import Counter
@@ -10,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from registry.http.api import ApiResponse
-from registry.runtime.shares import Budget, Claim, FlowKey
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.flow_keys import FlowKey
 
 #: Total memory of all requests, from their first byte until they are answered.
 REQUEST_BYTES_MAX: Final = 128 << 20

@@ -31,9 +31,9 @@ from registry.http.connections.memory import (
 )
 from registry.http.connections.output import Output
 from registry.http.dispatch.asgi import ON_LOOPBACK
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.runtime.listener import Accepted
 from registry.runtime.pacing.step_queue import call_in_slice
-from registry.runtime.shares import current_caller
 from registry.values.sizes import limits
 
 #: Reading from a connection pauses above this many queued requests or unread bytes. Below the

@@ -24,8 +24,9 @@ from registry.http.responses.encoder import encode_head
 from registry.http.responses.errors import to_response
 from registry.plugin_api import RelayedRequest, RelayedResponse
 from registry.runtime.exceptions import in_own_task
+from registry.runtime.fairness.budget import Budget
+from registry.runtime.fairness.flow_keys import caller_at, current_caller
 from registry.runtime.pacing.pacer import Pacer
-from registry.runtime.shares import Budget, caller_at, current_caller
 from registry.runtime.tasks import run_on
 from registry.values.sizes import limits
 

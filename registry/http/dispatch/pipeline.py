@@ -63,8 +63,8 @@ from registry.http.subjects import Subject, Subjects
 from registry.membership.addresses import format_address
 from registry.redaction import redact_url
 from registry.runtime.log_limiter import LogLimiter
-from registry.runtime.shares import error_for_caller, has_written
 from registry.runtime.single_flight import SingleFlight
+from registry.runtime.write_outcome import error_for_caller, has_written
 from registry.state.base import ReadOptions
 from registry.values.sizes import limits
 from registry.values.telemetry.log_fields import LogFields

@@ -56,7 +56,7 @@ from registry.http.requests.params import (
 )
 from registry.http.requests.targets import with_origin, write, write_or_try
 from registry.http.responses.long_responses import set_list
-from registry.runtime.shares import LARGE_BYTES
+from registry.runtime.fairness.call_budget import LARGE_BYTES
 from registry.state.base import Command, Query, ReadResult
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import (

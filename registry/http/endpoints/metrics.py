@@ -20,8 +20,9 @@ from registry.http.operations import (
     one_of,
 )
 from registry.http.subjects import of_paths
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import Priority, current_caller
 from registry.state.acl.declarations import hides_name
 
 routes = Routes()

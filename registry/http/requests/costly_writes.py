@@ -11,7 +11,8 @@ from typing import Final
 
 from registry.agent.local.change_queue import GROUP_MAX
 from registry.http.api import ApiRequest
-from registry.runtime.shares import Slots, current_caller
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.slots import Slots
 from registry.values.definitions import CheckDefinition
 
 #: Up to this size, a write costs as many slots as its body has bytes. Beyond it the cost grows

@@ -23,17 +23,12 @@ from registry.membership.shell.metrics import PoolMetrics
 from registry.membership.swim.exchange import validate_reply
 from registry.membership.swim.stream_reader import LongMessage, NoReply, StreamBuffer, StreamResult
 from registry.membership.swim.wire import Ping, PushPull, SwimNode, encode_push_pull
+from registry.runtime.fairness.budget import Budget, Claim, expire
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.slots import Irrevocable, Slots
 from registry.runtime.listener import Accepted, Listener, StreamProtocol
+from registry.runtime.open_files import outgoing_slots
 from registry.runtime.pacing.input_slices import InputSlices
-from registry.runtime.shares import (
-    Budget,
-    Claim,
-    Irrevocable,
-    Slots,
-    current_caller,
-    expire,
-    outgoing_slots,
-)
 from registry.values.wire.source_address import source_address
 
 #: Messages above this size, before or after decompression, are decoded in a thread.

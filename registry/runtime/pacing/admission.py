@@ -21,7 +21,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from registry.errors import WaitedTooLong
-from registry.runtime.fair_queue import (
+from registry.runtime.fairness.fair_queue import (
     EXCESS_MAX,
     WAIT_S_MAX,
     FairQueue,
@@ -30,8 +30,10 @@ from registry.runtime.fair_queue import (
     Waiter,
     totals,
 )
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.priority import HIGH_PRIORITY_WAIT_S_MAX, Priority
+from registry.runtime.fairness.slots import Slots
 from registry.runtime.pacing.bursts import STEPS_PER_ITERATION
-from registry.runtime.shares import HIGH_PRIORITY_WAIT_S_MAX, Priority, Slots, current_caller
 
 #: The CPU time that one lane may spend on starting requests in one iteration.
 SLICE_S: Final = 0.004

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
 
-from registry.runtime.fair_queue import FairQueue, Ticket
+from registry.runtime.fairness.fair_queue import FairQueue, Ticket
+from registry.runtime.fairness.flow_keys import FlowKey
 from registry.runtime.pacing.admission import SLICE_S
-from registry.runtime.shares import FlowKey
 
 
 class InputSlices:

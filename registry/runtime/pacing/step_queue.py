@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from registry.runtime.fair_queue import WAIT_S_MAX, FairQueue, Waiter
-from registry.runtime.shares import current_caller
+from registry.runtime.fairness.fair_queue import WAIT_S_MAX, FairQueue, Waiter
+from registry.runtime.fairness.flow_keys import current_caller
 
 #: Smaller steps may overtake a waiting step for up to `size / _BYTES_PER_S` seconds.
 _BYTES_PER_S: Final = 10_000

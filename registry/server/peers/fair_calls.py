@@ -16,8 +16,10 @@ from registry.calls.state import NEXT, READ, WRITE, ReadCall, WriteCall
 from registry.calls.syncs import SyncReportCall
 from registry.errors import RemoteProtocolError
 from registry.rpc.connection import Connection
+from registry.runtime.fairness.call_budget import CallBudget
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.priority import HIGH_PRIORITY_BYTES_MAX, Priority
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import HIGH_PRIORITY_BYTES_MAX, CallBudget, Priority, current_caller
 from registry.state.base import Command, Query
 
 #: The calls, commands and queries that get priority under load. Token lookups are among them,

@@ -32,7 +32,7 @@ from registry.errors import (
 from registry.raft.membership import ChangePending
 from registry.raft.transfer import TransferInProgress
 from registry.rpc.pool import Pool
-from registry.runtime.shares import CallBudget
+from registry.runtime.fairness.call_budget import CallBudget
 from registry.server.consensus import Consensus
 from registry.server.peers.call_timeouts import CallTimeouts
 from registry.server.peers.fair_calls import FairTarget

@@ -9,7 +9,9 @@ from typing import Final
 
 from registry.errors import TimedOut
 from registry.rpc.caller import RemoteClient
-from registry.runtime.shares import CALL_BYTES, Budget, Claim, current_caller
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.call_budget import CALL_BYTES
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.state.pages import Pages
 
 #: Approximate size of one part: small enough to encode, send and decode within a millisecond.

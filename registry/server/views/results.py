@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from registry.acl.filtered_results import is_anonymous
 from registry.acl.usage import RecordingPermissions
 from registry.errors import Overloaded, PermissionDenied, RegistryError
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.flow_keys import FlowKey, current_caller
 from registry.runtime.pacing.backlog import Backlog
-from registry.runtime.shares import Budget, Claim, FlowKey, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import ResolvedToken
 from registry.server.reads.read_runner import Reads

@@ -21,8 +21,9 @@ from registry.errors import (
 )
 from registry.rpc.caller import RemoteClient
 from registry.rpc.faults import fault_of
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.runtime.pacing.backlog import Backlog
-from registry.runtime.shares import Budget, Claim, current_caller
 from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.consensus import Consensus

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
-from registry.runtime.shares import has_written
 from registry.runtime.tasks import task_group
+from registry.runtime.write_outcome import has_written
 from registry.state.base import Refused, Transaction, WriteCommand
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register
 from registry.state.catalog.records import (

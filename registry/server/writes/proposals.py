@@ -11,7 +11,9 @@ from functools import cache, partial
 from typing import Any, Final
 
 from registry.errors import ServersFrozen, TwoLeaders
-from registry.runtime.shares import LARGE_BYTES, CallBudget, Irrevocable, has_written
+from registry.runtime.fairness.call_budget import LARGE_BYTES, CallBudget
+from registry.runtime.fairness.slots import Irrevocable
+from registry.runtime.write_outcome import has_written
 from registry.server.clocks import LeaderClock
 from registry.server.cluster.split_brain import SplitBrainGuard
 from registry.server.consensus import Consensus

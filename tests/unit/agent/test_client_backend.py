@@ -26,7 +26,7 @@ from registry.errors import (
 )
 from registry.rpc.pool import Pool
 from registry.rpc.stream import Hello
-from registry.runtime.shares import current_caller
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.server.peers.server_list import ServerList
 from registry.state.base import ReadOptions, Refused
 from registry.state.key_listings import KvList

@@ -13,7 +13,7 @@ from registry.http.endpoints import kv
 from registry.http.requests.costly_writes import change_local
 from registry.http.server import HttpServer
 from registry.plugins import Plugins
-from registry.runtime.shares import Slots
+from registry.runtime.fairness.slots import Slots
 from registry.testing.plain_http import plain_client
 from support.agents.local_agent import make_local
 from support.timing.manual_clock import ManualClock

@@ -15,10 +15,12 @@ from registry.http.connections import protocol
 from registry.http.connections.admission import HIGH_PRIORITY_PATHS, flow_of, priority_of
 from registry.http.server import HttpServer
 from registry.runtime import listener
-from registry.runtime.fair_queue import FairQueue, totals
+from registry.runtime.fairness.fair_queue import FairQueue, totals
+from registry.runtime.fairness.flow_keys import caller_at
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.pacing import admission
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import Priority, caller_at, has_written
+from registry.runtime.write_outcome import has_written
 from support.http_api.wire import connect
 from support.timing.waiting import until
 

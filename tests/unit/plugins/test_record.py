@@ -17,7 +17,7 @@ from registry.plugins.record import ERRORS_MAX, HookEvent, PluginRecord
 from registry.plugins.results import returning
 from registry.plugins.threads import OUTSTANDING_MAX
 from registry.plugins.workers import WORKERS_MAX
-from registry.runtime.shares import current_caller
+from registry.runtime.fairness.flow_keys import current_caller
 from support.http_api.wire import outcome_of
 from support.runs.campaign import assert_in_time
 from support.timing.waiting import until

@@ -45,8 +45,8 @@ from registry.rpc.stream import (
     Side,
     Stream,
 )
-from registry.runtime import shares
-from registry.runtime.shares import Priority
+from registry.runtime.fairness import call_budget
+from registry.runtime.fairness.priority import Priority
 from registry.values.telemetry.recorder import NullRecorder
 from support.access.authorities import ENCRYPT
 from support.access.secure_agents import security_of
@@ -1044,7 +1044,7 @@ async def test_a_known_server_has_a_reserve(
     async def identify(hello: Hello, host: str) -> str:
         return ""
 
-    monkeypatch.setattr(shares, "BLOCKING_MAX", 4)
+    monkeypatch.setattr(call_budget, "BLOCKING_MAX", 4)
     settings = RpcServerSettings(connections_per_address_max=11)
     server, address = make_server(handlers, classify=waits, identify=identify, settings=settings)
     async with running(server), AsyncExitStack() as stack:

@@ -16,8 +16,8 @@ from registry.runtime.background import (
     file_in_background,
     in_background,
 )
+from registry.runtime.fairness.flow_keys import current_caller
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import current_caller
 from support.timing.waiting import until
 
 

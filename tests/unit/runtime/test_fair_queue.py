@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from registry.runtime import fair_queue
-from registry.runtime.fair_queue import FairQueue, Ticket
+from registry.runtime.fairness import fair_queue
+from registry.runtime.fairness.fair_queue import FairQueue, Ticket
 from registry.runtime.pacing.admission import Lane
 
 

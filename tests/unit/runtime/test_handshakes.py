@@ -18,7 +18,7 @@ from registry.http.server import HttpServer
 from registry.rpc.encryption.tls_layer import TlsLayer
 from registry.rpc.server import RpcServer
 from registry.rpc.stream import Hello
-from registry.runtime import fair_queue
+from registry.runtime.fairness import fair_queue
 from registry.runtime.pacing import input_slices
 from registry.testing.api_server import make_facade
 from registry.values.telemetry.recorder import NullRecorder

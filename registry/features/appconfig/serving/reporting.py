@@ -36,7 +36,8 @@ from registry.features.appconfig.serving.recording import (
 from registry.features.appconfig.store.reports import NONE_MISSED, MissedVariables, bucket_of
 from registry.http.api import ApiRequest
 from registry.runtime.backoff import retry_pause_s
-from registry.runtime.shares import Budget, Claim, FlowKey, current_caller
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.flow_keys import FlowKey, current_caller
 from registry.runtime.supervisor import supervise
 from registry.runtime.tasks import is_set_within, task_group
 from registry.state.base import ReadOptions

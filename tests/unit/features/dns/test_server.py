@@ -32,8 +32,8 @@ from registry.features.dns import answerer as answerer_module
 from registry.features.dns import server
 from registry.features.dns.messages import read_question
 from registry.features.dns.server import DnsServer, open_socket
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.pacing.admission import running_lanes
-from registry.runtime.shares import Priority
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.testing.api_server import make_facade

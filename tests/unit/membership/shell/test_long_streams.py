@@ -11,8 +11,8 @@ import pytest
 
 from registry.membership.shell import streams
 from registry.membership.shell.streams import SHORT_BYTES, Streams, count_received
-from registry.runtime import fair_queue
-from registry.runtime.shares import Budget, Claim
+from registry.runtime.fairness import fair_queue
+from registry.runtime.fairness.budget import Budget, Claim
 
 
 def test_long_messages_share_a_memory_limit_and_short_ones_are_free() -> None:

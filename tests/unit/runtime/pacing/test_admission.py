@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from registry.runtime.fairness.flow_keys import current_caller
+from registry.runtime.fairness.priority import Priority
 from registry.runtime.pacing import admission
-from registry.runtime.shares import Priority, current_caller
 
 
 async def test_a_flood_of_vital_requests_takes_only_its_share(

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from registry.errors import OutcomeUnknown, Overloaded
-from registry.runtime.shares import error_for_caller, has_written
+from registry.runtime.write_outcome import error_for_caller, has_written
 from registry.server.writes.large_nodes import GROUP_MAX, propose_in_groups
 from registry.state.base import Command
 from registry.state.catalog.commands import Deregister, DeregisterMember, Register

@@ -10,8 +10,11 @@ import pytest
 from registry.calls.base import WITH_TOKEN, TokenEnvelope, encode
 from registry.calls.state import WRITE, WriteCall
 from registry.errors import NoLeader, Overloaded, WaitedTooLong
-from registry.runtime import shares
-from registry.runtime.shares import Budget, CallBudget, Claim, caller_at, current_caller
+from registry.runtime.fairness import call_budget
+from registry.runtime.fairness.budget import Budget, Claim
+from registry.runtime.fairness.call_budget import CallBudget
+from registry.runtime.fairness.flow_keys import caller_at, current_caller
+from registry.runtime.fairness.slots import Irrevocable, Slots
 from registry.server.peers.fair_calls import classify
 from registry.state.machine import encode_command
 from registry.state.sessions import SessionRenew
@@ -124,7 +127,7 @@ async def test_a_first_small_call_and_the_agents_own_calls_never_wait(calls: Cal
 async def test_a_call_that_waits_too_long_is_refused_and_never_runs(
     calls: Calls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shares, "QUEUED_S_MAX", 0.01)
+    monkeypatch.setattr(call_budget, "QUEUED_S_MAX", 0.01)
     await calls.send("greedy", 5)
     assert isinstance(await calls.tasks[-1], Overloaded)
     assert len(calls.started) == 4
@@ -133,7 +136,7 @@ async def test_a_call_that_waits_too_long_is_refused_and_never_runs(
 async def test_waiting_calls_are_bounded(calls: Calls) -> None:
     await calls.send("greedy", 200)
     assert isinstance(await calls.tasks[4], Overloaded)
-    assert calls.budget.queued.held <= shares.QUEUED_BYTES_MAX
+    assert calls.budget.queued.held <= call_budget.QUEUED_BYTES_MAX
 
 
 async def test_a_vital_call_passes_the_other_calls_of_its_caller(calls: Calls) -> None:
@@ -150,16 +153,16 @@ async def test_calls_do_not_wait_for_a_leader_one_after_the_other(
         await asyncio.sleep(0)
         raise NoLeader
 
-    monkeypatch.setattr(shares, "QUEUED_S_MAX", -1)
-    slots = shares.Slots(4)
+    monkeypatch.setattr("registry.runtime.fairness.slots.QUEUED_S_MAX", -1)
+    slots = Slots(4)
     errors = await asyncio.gather(*(outcome_of(slots.run(("a",), "", 1, hold)) for _ in range(3)))
     assert [type(each) for each in errors] == [NoLeader, WaitedTooLong, WaitedTooLong]
 
 
 async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: Calls) -> None:
-    slots = shares.Slots(4)
+    slots = Slots(4)
     applied = asyncio.Future[None]()
-    write = calls.group.create_task(slots.run(("a",), "", 1, lambda: shares.Irrevocable(applied)))
+    write = calls.group.create_task(slots.run(("a",), "", 1, lambda: Irrevocable(applied)))
     await asyncio.sleep(0)
     write.cancel()
     await asyncio.wait([write])
@@ -174,7 +177,7 @@ async def test_a_write_in_the_log_keeps_its_slot_when_its_caller_leaves(calls: C
 async def test_the_newest_call_follows_one_that_started_too_late(
     wait_s_max: float, expected: list[int]
 ) -> None:
-    slots = shares.Slots(4, wait_s_max)
+    slots = Slots(4, wait_s_max)
     started = []
 
     async def work(number: int) -> None:
