@@ -2,12 +2,72 @@
 
 Errors have fields; the message is made from them and names the remedy. Exceptions of other
 libraries are translated where they enter. The HTTP API maps errors to statuses.
+
+    RegistryError
+      Rejected
+        NotFound
+        UnknownMethod
+        PermissionDenied
+          TokenNotFound
+          OperationsDenied
+        InvalidRules
+          UnreadableRules
+        InvalidText
+        HclError
+        CommandRefused
+          TransactionFailed
+        TooLarge
+        OutOfRange
+        InvalidInput
+          OverLimit
+      Unavailable
+        CatalogCold
+        NoLeader
+          NotServing
+            IncompleteState
+          ServersFrozen
+        TwoLeaders
+        EngineUnavailable
+        NoPath
+        NotLeader
+        Overloaded
+          WaitedTooLong
+          RateLimited
+            LeaderRateLimited
+        ServerTooOld
+          UpgradeOpen
+        PrimaryChanged
+        TimedOut
+        OutcomeUnknown
+        Unreachable
+        ConnectionLost
+      SecretUnavailable
+      ProtocolError
+        LocalProtocolError
+        RemoteProtocolError
+          OtherCluster
+      StorageError
+        Corrupt
+          DamagedStore
+        CannotApply
+        DiskFull
+        PluginStoreError
+        DuplicateServer
+        LeftOut
+        Locked
+        OtherFormat
+      ConfigError
+        ConfigErrors
+      PluginError
+    CommandError
+      FilesError
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, override
 
 from registry.enums import Access, RefusalKind, Resource
+from registry.escapes import escape_bytes, one_line
 from registry.redaction import redact_urls
 
 #: The errors that a plugin raises or catches. It meets all others as one of these base classes.
@@ -463,53 +523,6 @@ class Locked(StorageError):
 
 class OtherFormat(StorageError):
     """An earlier build or a newer version wrote the data, and this version would misread it."""
-
-
-#: Error messages are cut to this length. They may quote a large request, and escaping takes a
-#: microsecond per character.
-_LINE_CHARACTERS_MAX = 8192
-
-
-def closest_name(name: str, known: Iterable[str]) -> str:
-    """Return the known name that `name` probably misspells, or "". Case, _ and - do not count."""
-    import difflib  # imported here: only errors need it
-
-    def folded(text: str) -> str:
-        return text.casefold().replace("_", "").replace("-", "")
-
-    names = {folded(each): each for each in known}
-    close = difflib.get_close_matches(folded(name), names, 1, 0.7)
-    # Also match anagrams, because difflib misses swapped letters in short names.
-    letters = sorted(folded(name))
-    close += [each for each in names if sorted(each) == letters]
-    return names[close[0]] if close else ""
-
-
-def did_you_mean(name: str) -> str:
-    """Return "; did you mean NAME?" to append to an error, or "" if `name` is empty."""
-    return f"; did you mean {name}?" if name else ""
-
-
-#: Python keeps each byte of a file name that is not UTF-8 as one of these surrogates.
-_BYTE_ESCAPES = {0xDC00 + byte: f"\\x{byte:02x}" for byte in range(0x80, 0x100)}
-
-
-def escape_bytes(text: str) -> str:
-    r"""Return `text` with the bytes that are not UTF-8 written out, as in `caf\xe9.json`."""
-    if text.isascii():
-        return text
-    return text.translate(_BYTE_ESCAPES).encode("utf-8", "backslashreplace").decode()
-
-
-def one_line(text: str) -> str:
-    """`text` with control characters escaped, so that user input cannot break the line."""
-    if len(text) > _LINE_CHARACTERS_MAX:
-        text = f"{text[:_LINE_CHARACTERS_MAX]}…"
-    if text.isprintable():
-        return text
-    return "".join(
-        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
-    )
 
 
 class ConfigError(RegistryError):

@@ -6,14 +6,8 @@ from typing import Any, Final, Literal, NamedTuple
 
 from registry.characters import fold
 from registry.enums import OpenEnum, Resource, is_one_of
-from registry.errors import (
-    HclError,
-    InvalidRules,
-    InvalidText,
-    UnreadableRules,
-    closest_name,
-    did_you_mean,
-)
+from registry.errors import HclError, InvalidRules, InvalidText, UnreadableRules
+from registry.spelling import closest_name, did_you_mean
 from registry.values.sizes import limits
 from registry.values.text.hazards import validate_names
 from registry.values.text.hcl import HclReader, quote_hcl, validate_clear

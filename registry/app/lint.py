@@ -22,7 +22,8 @@ from registry.config.dialects import FILE
 from registry.config.files import ConfigSource
 from registry.config.formats import repeated_keys
 from registry.config.validation_report import KeyReport, KeyStatus
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError
+from registry.escapes import escape_bytes
 from registry.plugins import Plugins
 from registry.programs.start_errors import foreseen_start_error
 from registry.values.definitions import CheckDefinition, ServiceDefinition

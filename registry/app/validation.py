@@ -37,7 +37,8 @@ from registry.config.loader import (
 )
 from registry.config.protections import lost_protections, protections_error
 from registry.config.validation_report import KeyReport, KeyStatus, of_warning
-from registry.errors import ConfigError, StorageError, escape_bytes
+from registry.errors import ConfigError, StorageError
+from registry.escapes import escape_bytes
 from registry.http.watch_filters import filter_error
 from registry.plugins import Plugins
 from registry.plugins.isolation import IsolatedCheckType

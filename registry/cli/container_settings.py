@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from registry.cli.container_variables import validate_variables
-from registry.errors import escape_bytes
+from registry.escapes import escape_bytes
 from registry.runtime.private_files import open_private
 from registry.values.text.suffixes import format_suffix
 

@@ -19,7 +19,8 @@ from registry.cli.command import (
 from registry.cli.lost_writes import check_hint
 from registry.cli.output import drop_output, fill_closed_streams, warn, write_utf8
 from registry.cli.table import COMMANDS, EVERYDAY, GROUPS, PACKAGES, load, longest_name
-from registry.errors import RegistryError, closest_name, did_you_mean
+from registry.errors import RegistryError
+from registry.spelling import closest_name, did_you_mean
 from registry.values.text.goflags import FlagError, HelpWanted, MisplacedFlag, parse_flags
 
 HELP_FLAGS = ("-h", "-help", "--help")

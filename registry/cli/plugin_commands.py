@@ -9,8 +9,8 @@ from typing import NoReturn, override
 
 from registry.cli.command import CLIENT_FLAGS, PROGRAM, CommandError, usage_line
 from registry.cli.table import COMMANDS
-from registry.errors import closest_name
 from registry.hooks import CliCommand
+from registry.spelling import closest_name
 from registry.values.text.goflags import UnknownFlag
 
 #: Each connection flag, and the variable through which it reaches a `Client()` of the plugin.

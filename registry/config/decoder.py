@@ -15,7 +15,7 @@ from registry.config.dialects import FILE
 from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.file_rules import ERRORS_MAX
 from registry.config.key_table import KEYS, ROOT, Key
-from registry.errors import closest_name, did_you_mean
+from registry.spelling import closest_name, did_you_mean
 from registry.values.fields.decoder import ListKind, MapKind
 
 #: The key by which a file names its JSON Schema, for editors. The agent ignores it.

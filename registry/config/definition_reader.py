@@ -24,8 +24,8 @@ from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.enums import WatchKind, is_one_of
-from registry.errors import closest_name, did_you_mean
 from registry.hooks import CheckType
+from registry.spelling import closest_name, did_you_mean
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.definitions import (
     CheckDefinition,

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from registry.config.error_collector import InvalidKey
-from registry.errors import closest_name, did_you_mean
+from registry.spelling import closest_name, did_you_mean
 from registry.values.fields.absent_features import absence_reason
 from registry.values.fields.decoder import Converted, Dialect, Leaf, ListKind, MapKind, ObjectKind
 from registry.values.text.durations import DURATION, SECOND, parse_duration

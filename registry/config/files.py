@@ -19,7 +19,9 @@ from registry.config.file_rules import ERRORS_MAX, parse, read_text, validate_me
 from registry.config.formats import Load, line_of
 from registry.config.key_table import ROOT, Key
 from registry.config.skipped_files import PLUGIN_REMEDY, PLUGIN_SUFFIXES, entry_prefix
-from registry.errors import ConfigError, closest_name, escape_bytes
+from registry.errors import ConfigError
+from registry.escapes import escape_bytes
+from registry.spelling import closest_name
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.suffixes import format_suffix
 

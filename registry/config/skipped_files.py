@@ -8,7 +8,7 @@ from pathlib import Path
 
 from registry.config.key_table import ROOT
 from registry.config.validation_report import KeyReport, KeyStatus
-from registry.errors import escape_bytes
+from registry.escapes import escape_bytes
 from registry.runtime.start_state import absolute
 from registry.values.text.file_text import file_text
 from registry.values.text.suffixes import format_suffix

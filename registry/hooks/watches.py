@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from registry.enums import Verb
-from registry.errors import escape_bytes
+from registry.escapes import escape_bytes
 from registry.hooks.generics import TypeForm
 from registry.hooks.lifecycle import PluginContext
 from registry.hooks.markers import hookspec

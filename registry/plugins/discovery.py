@@ -13,7 +13,8 @@ from types import ModuleType
 
 import msgspec
 
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError
+from registry.escapes import escape_bytes
 from registry.runtime.plugin_logs import DIRECTORY_PACKAGE, note_installed
 
 GROUP = "registry"

@@ -9,13 +9,8 @@ from typing import Any, Self
 import pluggy
 
 from registry import __version__
-from registry.errors import (
-    ConfigError,
-    RegistryError,
-    closest_name,
-    did_you_mean,
-    escape_bytes,
-)
+from registry.errors import ConfigError, RegistryError
+from registry.escapes import escape_bytes
 from registry.plugins.discovery import OUR_PACKAGES, FoundPlugin, in_directories, installed
 from registry.plugins.features import FeatureHook, implementations_in
 from registry.plugins.hook_discovery import HOOK_NAMES, find_hooks
@@ -24,6 +19,7 @@ from registry.plugins.record import BUILTIN, HookEvent, PluginRecord
 from registry.plugins.settings import PluginSelection
 from registry.plugins.threads import CLOSE_LIMIT_S
 from registry.runtime.before_plugins import prepare_for_plugins
+from registry.spelling import closest_name, did_you_mean
 from registry.values.telemetry.publisher import Publisher
 
 logger = logging.getLogger("registry.plugins")

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from registry.errors import escape_bytes
+from registry.escapes import escape_bytes
 from registry.plugins.fields import field_error
 
 

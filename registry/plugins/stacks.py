@@ -5,7 +5,7 @@ import sys
 from types import FrameType
 from typing import Any
 
-from registry.errors import escape_bytes
+from registry.escapes import escape_bytes
 
 _NO_PLUGINS = sys.stdlib_module_names | {"registry", "pluggy"}
 

@@ -8,7 +8,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from registry.errors import Unavailable, escape_bytes
+from registry.errors import Unavailable
+from registry.escapes import escape_bytes
 from registry.plugins.record import PluginRecord, TaskStatus
 from registry.redaction import MASK
 from registry.runtime.backoff import Backoff

@@ -11,7 +11,7 @@ import concurrent.futures
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from registry.errors import one_line
+from registry.escapes import one_line
 from registry.redaction import redact_urls
 
 #: The subclasses of `Exception` that futures treat as signals.

@@ -23,7 +23,8 @@ from registry.config.files import (
 from registry.config.flags import AgentFlags
 from registry.config.formats import Load
 from registry.config.validation_report import KeyReport, file_and_line, of_warning
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError
+from registry.escapes import escape_bytes
 from registry.runtime import start_state
 from registry.runtime.checksummed_files import checksum
 from registry.runtime.private_files import replace_private_file, sync_directory

@@ -16,7 +16,7 @@ from registry.config.error_collector import ScriptsOff
 from registry.config.file_rules import Unclear
 from registry.config.files import FileFault
 from registry.config.loader import LoadedConfig
-from registry.errors import escape_bytes
+from registry.escapes import escape_bytes
 from registry.values.definitions import WatchDefinition
 
 

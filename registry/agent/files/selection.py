@@ -41,7 +41,8 @@ from registry.config.loader import (
 from registry.config.protections import Protections, lost_protections, protections_error
 from registry.config.reload_plan import TurnsOffTls
 from registry.config.validation_report import file_and_line, of_warning
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError
+from registry.escapes import escape_bytes
 from registry.plugins import Plugins
 from registry.plugins.settings import PluginSelection
 

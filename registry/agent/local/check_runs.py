@@ -24,7 +24,8 @@ from registry.agent.records import (
 )
 from registry.agent.telemetry.metrics import Metrics
 from registry.enums import KnownStatus
-from registry.errors import Rejected, escape_bytes
+from registry.errors import Rejected
+from registry.escapes import escape_bytes
 from registry.hooks import CheckResult, CheckTarget
 from registry.plugins.isolation import IsolatedRunner
 from registry.redaction import redact_urls

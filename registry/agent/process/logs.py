@@ -32,7 +32,8 @@ from registry.agent.process.own_loggers import (
 )
 from registry.config.log_levels import level_of
 from registry.config.values import AgentConfig
-from registry.errors import ConfigError, escape_bytes
+from registry.errors import ConfigError
+from registry.escapes import escape_bytes
 from registry.redaction import redact_urls
 from registry.runtime import plugin_logs, start_state
 from registry.runtime.journal import with_priority

@@ -15,9 +15,10 @@ from registry.cli.appconfig.source import Part, Result, Unusable
 from registry.cli.appconfig.supervisor import Changed
 from registry.cli.appconfig.variables import Choice, VariableRules, without_credentials
 from registry.cli.output import say_bytes
-from registry.errors import InvalidInput, closest_name, did_you_mean
+from registry.errors import InvalidInput
 from registry.programs.guardian import now
 from registry.programs.program import GRACE_S, Program, inherited_environment
+from registry.spelling import closest_name, did_you_mean
 from registry.values.text.quote import first_few
 from registry.values.text.references import expanded, names_in
 

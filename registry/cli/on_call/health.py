@@ -9,7 +9,7 @@ from registry.cli.on_call import capacity, screen
 from registry.cli.on_call.capacity import STYLES, capacity_text, check_text, service_row
 from registry.cli.on_call.reader import DEGRADED, OUTAGE, Reader
 from registry.cli.responses import decode
-from registry.errors import closest_name, did_you_mean
+from registry.spelling import closest_name, did_you_mean
 from registry.values.health.capacity import InstanceState, ServiceState
 
 

@@ -7,10 +7,10 @@ exempt, because Consul's clients send parameters such as `stale` and `wait` with
 from functools import wraps
 from typing import Final
 
-from registry.errors import closest_name, did_you_mean
 from registry.http.api import ApiRequest, ApiResponse, Route
 from registry.http.operations import ErrorResponse, Parameter
 from registry.http.requests.query_string import Parameters
+from registry.spelling import closest_name, did_you_mean
 
 #: Clients add these parameters to every request.
 _EVERYWHERE: Final = frozenset(("dc", "datacenter", "token", "ns", "partition", "pretty"))

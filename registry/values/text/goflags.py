@@ -12,7 +12,8 @@ import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
-from registry.errors import ConfigError, closest_name, did_you_mean
+from registry.errors import ConfigError
+from registry.spelling import closest_name, did_you_mean
 
 #: The values that Go's `strconv.ParseBool` accepts.
 BOOLEANS = {

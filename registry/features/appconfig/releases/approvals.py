@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from itertools import chain
 
-from registry.errors import InvalidInput, closest_name, did_you_mean
+from registry.errors import InvalidInput
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.files.tree import Tree

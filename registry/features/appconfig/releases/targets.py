@@ -9,7 +9,6 @@ from itertools import islice
 from typing import Final
 
 from registry.acl.permissions import Permissions
-from registry.errors import closest_name, did_you_mean
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.releases.claims import named_in
 from registry.features.appconfig.releases.drafts import AppDraft
@@ -21,6 +20,7 @@ from registry.features.appconfig.store.reports import REPORTS, reporter_at
 from registry.features.appconfig.store.repositories import REPOSITORIES, head_of
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import may_list
+from registry.spelling import closest_name, did_you_mean
 from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 from registry.values.text.quote import first_few

@@ -6,7 +6,6 @@ from itertools import islice
 from typing import Final
 
 from registry.acl.permissions import Permissions
-from registry.errors import closest_name, did_you_mean
 from registry.features.appconfig.files.content import MANIFEST
 from registry.features.appconfig.store.profiles import (
     entry_for,
@@ -17,6 +16,7 @@ from registry.features.appconfig.store.profiles import (
 )
 from registry.features.appconfig.store.revisions import Revision
 from registry.features.appconfig.store.rights import would_read_profile
+from registry.spelling import closest_name, did_you_mean
 
 #: Servers compare names on the event loop. These bound the profiles in one warning, the searches
 #: for a similar name, the names that a search compares, and the length of a name.

@@ -6,11 +6,11 @@ The sandbox imports this module, so it must not import the replicated state.
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 
-from registry.errors import did_you_mean
 from registry.features.appconfig.files.content import DEFAULT, MANIFEST, Content, Layer
 from registry.features.appconfig.files.policy import EACH_PROFILE
 from registry.features.appconfig.files.typos import is_profile_typo
 from registry.features.appconfig.store.revisions import Profiles, Revision
+from registry.spelling import did_you_mean
 
 
 def used_profiles(revision: Revision) -> set[str]:

@@ -3,15 +3,15 @@
 import random
 
 import pytest
-
-from registry.features.kv.versions import recording, storage
-from registry.features.kv.versions.queries import CompareVersions, FindVersion, ListVersions
 from registry.features.kv.versions.recording import (
     PurgeVersions,
     SetVersioning,
     TidyVersions,
     next_work_ms,
 )
+
+from registry.features.kv.versions import recording, storage
+from registry.features.kv.versions.queries import CompareVersions, FindVersion, ListVersions
 from registry.features.kv.versions.storage import DAY_MS, Limits, Point
 from registry.state import kv
 from registry.state.base import Refused
