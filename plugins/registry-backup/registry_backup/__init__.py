@@ -22,7 +22,7 @@ from registry.plugin_api import Rule
 from .commands import COMMANDS, PATH, VERIFY_PATH, rows
 from .schedule import Schedule
 from .settings import Settings
-from .status import Report, Verdict
+from .status import Report, Verification
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -47,7 +47,7 @@ async def _request_backup(context: PluginContext, request: None, node: str) -> i
     return schedule.request_backup()
 
 
-async def _verify(context: PluginContext, is_new: bool, node: str) -> Verdict | None:
+async def _verify(context: PluginContext, is_new: bool, node: str) -> Verification | None:
     schedule: Schedule = context.state
     return await schedule.verify(is_new=is_new)
 
@@ -59,7 +59,7 @@ INSPECT = msgspec.structs.replace(REPORT, name="inspect", answer=_inspect)
 
 #: These calls need a management token, because they read the whole state.
 BACK_UP = CallHandler(name="back-up", request=None, response=int, answer=_request_backup)
-VERIFY = CallHandler(name="verify", request=bool, response=Verdict | None, answer=_verify)
+VERIFY = CallHandler(name="verify", request=bool, response=Verification | None, answer=_verify)
 
 
 async def _ask_leader(handler: CallHandler, request: Request, body: object = None) -> Any:

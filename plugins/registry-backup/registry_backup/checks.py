@@ -8,7 +8,7 @@ from registry.errors import RegistryError
 from registry.hooks import Finding, PluginContext
 from registry.plugin_api import SnapshotInfo
 
-from .status import Status, Verdict
+from .status import Status, Verification
 
 #: How long one call waits for a dry-run restore. Calls time out after 10 s, so the caller asks
 #: again.
@@ -46,7 +46,7 @@ class Checker:
         #: Caches the last verification: the file's `_version_of`, and its info or the error text.
         self._known: tuple[object, SnapshotInfo | str] = (None, "")
         self._reading: asyncio.Task[None] | None = None
-        self._restoring: asyncio.Task[Verdict] | None = None
+        self._restoring: asyncio.Task[Verification] | None = None
 
     async def remember(self, file: str, info: SnapshotInfo) -> None:
         """Note a file that has just been verified."""
@@ -62,7 +62,7 @@ class Checker:
             )
         ]
 
-    async def restore(self, file: str, *, is_new: bool) -> Verdict | None:
+    async def restore(self, file: str, *, is_new: bool) -> Verification | None:
         """Test restoring `file`, or wait for the test in progress.
 
         Returns None if there is no result within `WAIT_S`. Only `is_new` repeats a finished test.
@@ -72,13 +72,13 @@ class Checker:
         done, _ = await asyncio.wait([self._restoring], timeout=WAIT_S)
         return done.pop().result() if done else None
 
-    async def _restore(self, file: str) -> Verdict:
+    async def _restore(self, file: str) -> Verification:
         await self._read(file, restore=True)
         try:
             error = await self._error(file)
         except RegistryError as failure:
             error = f"its secrets keys were not checked: {failure}"
-        return Verdict(node=self._context.node_name, file=file, error=error)
+        return Verification(node=self._context.node_name, file=file, error=error)
 
     async def _error(self, file: str) -> str:
         while await _version_of(file) != self._known[0]:

@@ -10,7 +10,7 @@ import msgspec
 from registry.client import ApiError, Client, Response
 from registry.hooks import CliCommand
 
-from .status import Report, Verdict
+from .status import Report, Verification
 
 PATH = "/v1/backup"
 VERIFY_PATH = f"{PATH}/verify"
@@ -69,7 +69,7 @@ def _now(arguments: argparse.Namespace) -> int:
 def _verify(arguments: argparse.Namespace) -> int:
     if (response := _send("POST", VERIFY_PATH)) is None:
         return 1
-    found = msgspec.json.decode(response.body, type=Verdict)
+    found = msgspec.json.decode(response.body, type=Verification)
     if found.error:
         print(f"Error: cannot restore {found.node}:{found.file}: {found.error}", file=sys.stderr)
         return 1

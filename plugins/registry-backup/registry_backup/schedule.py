@@ -20,7 +20,7 @@ from registry.hooks import Finding, PluginContext
 from .checks import WAIT_S, Checker, schedule_findings
 from .directory import Directory, sync
 from .settings import Settings
-from .status import Backup, Failure, Report, Status, Verdict
+from .status import Backup, Failure, Report, Status, Verification
 
 #: The key of the `Status` in the plugin's store.
 KEY = "status"
@@ -82,7 +82,7 @@ class Schedule:
             return found
         return found + await self._checker.findings(status.last.file)
 
-    async def verify(self, *, is_new: bool) -> Verdict | None:
+    async def verify(self, *, is_new: bool) -> Verification | None:
         """Test restoring the last backup. Returns None while the test is still running."""
         status, _ = await self._read()
         if status.last is None:

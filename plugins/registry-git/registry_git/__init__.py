@@ -21,7 +21,7 @@ from . import webhook
 from .settings import Settings
 
 if TYPE_CHECKING:
-    from .following import Followers
+    from .follower import Followers
 
 
 async def _lead(context: PluginContext, term: int) -> None:
@@ -45,7 +45,7 @@ def registry_permissions() -> list[Rule]:
 
 @hookimpl
 async def registry_start(context: PluginContext) -> Followers:
-    from .following import Followers  # imported here: only an agent with settings needs it
+    from .follower import Followers  # imported here: only an agent with settings needs it
 
     return Followers(context)
 

@@ -25,7 +25,7 @@ from .instances import Instance, Instances, Key
 from .names import NAMESPACE_KEY, Choice, kept_choices
 from .settings import ALL_NAMESPACES, Settings
 from .templates import OWNER, SOURCE
-from .watching import Watcher
+from .watcher import Watcher
 
 #: The maximum number of concurrent catalog writes. Concurrent writes can share a log commit.
 WRITES_MAX = 32

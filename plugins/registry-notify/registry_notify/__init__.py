@@ -8,8 +8,8 @@ puts messages into an outbox, and `sender` delivers them. `outages` finds what i
 from registry.hooks import LeaderTask, hookimpl
 from registry.plugin_api import Rule
 
-from .following import follow_timeline
-from .sending import send_messages
+from .follower import follow_timeline
+from .sender import send_messages
 from .settings import Settings
 
 

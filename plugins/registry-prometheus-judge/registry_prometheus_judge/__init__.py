@@ -8,7 +8,7 @@ INTERVAL_S = 10.0
 
 
 async def _judge(context: PluginContext[Settings], step: RolloutStep) -> StepVerdict | None:
-    from .judging import judge  # imported here: only a leader with a rollout loads httpx
+    from .comparison import judge  # imported here: only a leader with a rollout loads httpx
 
     return await judge(context.settings, step)
 

@@ -9,7 +9,7 @@ import msgspec
 
 from registry.errors import InvalidInput
 
-from .decrypting import UNAVAILABLE, Decrypter
+from .decrypter import UNAVAILABLE, Decrypter
 from .placeholders import CHARACTERS_MAX, Placeholders, text_of
 
 #: Each value counts as this many characters besides its name, so that their number is bounded too.

@@ -20,7 +20,7 @@ from registry.errors import InvalidInput, Unavailable
 from registry.plugin_api import Api, Configuration, Read
 
 from .ciphers import MARK
-from .decrypting import Decrypter
+from .decrypter import Decrypter
 from .documents import rewritten
 from .placeholders import Placeholders
 from .settings import REFRESH_META, Settings

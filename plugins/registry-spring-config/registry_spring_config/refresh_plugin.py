@@ -7,7 +7,7 @@ from .settings import RefreshSettings
 
 
 async def _refresh(context: PluginContext[RefreshSettings], term: int) -> None:
-    from .refreshing import Refresher  # imported here: only a leader with settings loads httpx
+    from .refresher import Refresher  # imported here: only a leader with settings loads httpx
 
     await Refresher(context).run()
 

@@ -41,13 +41,13 @@ def registry_self_checks() -> list[SelfCheck]:
 
 async def _follow(context: PluginContext[Settings], term: int) -> None:
     # Imported here, because hvac would slow the start of every agent.
-    from .following import Follower
+    from .follower import Follower
 
     await _keep_looking(context, "follow", Follower(context))
 
 
 async def _renew(context: PluginContext[Settings], term: int) -> None:
-    from .renewing import Renewer
+    from .renewer import Renewer
 
     await _keep_looking(context, "renew", Renewer(context))
 

@@ -29,7 +29,7 @@ from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
 from registry.values.definitions import WatchDefinition, unpack_settings
-from registry.values.reporting.log_fields import LogFields
+from registry.values.telemetry.log_fields import LogFields
 from registry.values.text.durations import SECOND, format_duration
 from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 

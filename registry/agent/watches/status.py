@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 from registry.values.definitions import WatchDefinition
-from registry.values.reporting.log_fields import LogFields
+from registry.values.telemetry.log_fields import LogFields
 
 #: The index, the value, and a text that says why data is hidden or missing, or "".
 Results = AsyncIterator[tuple[int, Any, str]]

@@ -37,7 +37,7 @@ from ..from_consul.clusters import (
     read,
 )
 from ..terminal import say_now, say_outline
-from .signing import ForeignPlan, is_signed, signed
+from .signatures import ForeignPlan, is_signed, signed
 
 PLAN_PATH = f"/v1/kv/{HANDOVER_KEY}"
 FREEZE_PATH = "/v1/operator/freeze"

@@ -45,7 +45,7 @@ from .handover import (
     program_at,
 )
 from .observation import ANSWERS, next_step, observed, running
-from .signing import ForeignPlan
+from .signatures import ForeignPlan
 
 #: How long to wait for a server that does not answer, in case an earlier run is still swapping it.
 SWAP_S = 10.0

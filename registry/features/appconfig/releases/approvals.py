@@ -17,6 +17,7 @@ from registry.features.appconfig.store.profiles import (
     used_profiles,
 )
 from registry.features.appconfig.store.revisions import Profiles, Revision
+from registry.spelling import closest_name, did_you_mean
 from registry.storage.store import Reader
 
 
