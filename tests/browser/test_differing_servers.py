@@ -5,7 +5,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page, Route, expect
 
-from cluster.test_differing_servers import change_password
+from cluster.consensus.test_differing_servers import change_password
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import wait_until
 

@@ -1,1 +1,1 @@
-"""Faults of real processes, networks, disks and clocks, for `cluster/test_real_faults.py`."""
+"""Faults of real processes, networks, disks and clocks, for `test_real_faults.py`."""

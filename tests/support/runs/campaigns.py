@@ -82,7 +82,7 @@ def _discovery(scale: float) -> Iterator[str]:
 
 def _procedures(scale: float) -> Iterator[str]:
     yield f"simulation --fleet procedures {_new_seeds(200 * scale)} --counts"
-    yield "pytest tests/cluster/test_procedures.py"
+    yield "pytest tests/cluster/long_runs/test_procedures.py"
 
 
 def _on_engines(_scale: float) -> Iterator[str]:
@@ -98,7 +98,7 @@ def _timing(_scale: float) -> Iterator[str]:
 
 def _randomized(scale: float) -> list[str]:
     files = _files_with("support.runs.seeds|from hypothesis", "tests/unit")
-    files += " tests/cluster/test_bad_input.py tests/cluster/test_fuzz.py"
+    files += " tests/cluster/overload/test_bad_input.py tests/cluster/overload/test_fuzz.py"
     return [f"{SCALE_VARIABLE}=0 pytest -q {_PARALLEL} {files}"] * math.ceil(20 * scale)
 
 
@@ -109,7 +109,7 @@ CAMPAIGNS = {
     ),
     "address": Campaign(
         "a cluster moves as a whole, 20 times to new addresses and 20 times among its own",
-        _tests("tests/cluster/test_addresses.py -s"),
+        _tests("tests/cluster/consensus/test_addresses.py -s"),
     ),
     "applications": Campaign(
         "Python applications under real servers, and real programs under appconfig exec",
@@ -120,15 +120,15 @@ CAMPAIGNS = {
     ),
     "archive": Campaign(
         "the archive runs a secured cluster in a Debian without Python or a network; needs root",
-        _tests("tests/cluster/test_archive.py -s --timeout=1800"),
+        _tests("tests/cluster/packages/test_archive.py -s --timeout=1800"),
     ),
     "cache": Campaign(
         "a client agent's cached answers follow 400 failovers, restores and changes of tokens",
-        _tests("tests/cluster/test_cached_reads.py -s --timeout=3600"),
+        _tests("tests/cluster/discovery/test_cached_reads.py -s --timeout=3600"),
     ),
     "catch-up": Campaign(
         "a follower that missed 100,000 writes catches up while 64 writers go on",
-        _tests("tests/cluster/test_catch_up.py -s"),
+        _tests("tests/cluster/consensus/test_catch_up.py -s"),
     ),
     "conformance": Campaign(
         "every recorded conversation three times, on one server and in a cluster",
@@ -140,11 +140,11 @@ CAMPAIGNS = {
     ),
     "consul-snapshot": Campaign(
         "a snapshot of Consul with 1,000,000 keys and 100,000 services, in bounded memory",
-        _tests("tests/cluster/test_consul_snapshot.py -s --timeout=3600"),
+        _tests("tests/cluster/lost_data/test_consul_snapshot.py -s --timeout=3600"),
     ),
     "crash": Campaign(
         "kill -9 at 200 random moments under a write load",
-        _tests("tests/cluster/test_crash.py -s"),
+        _tests("tests/cluster/lost_data/test_crash.py -s"),
     ),
     "damage": Campaign(
         "every file of stopped agents is flipped, cut and deleted, at 10 positions",
@@ -152,11 +152,11 @@ CAMPAIGNS = {
     ),
     "disk": Campaign(
         "disks fail at 100 random moments under a write load",
-        _tests("tests/cluster/test_disk_failure.py -s"),
+        _tests("tests/cluster/lost_data/test_disk_failure.py -s"),
     ),
     "dist": Campaign(
         "each wheel installs and starts in a clean environment of the oldest and the newest Python",
-        _tests("tests/cluster/test_clean_install.py -v --timeout=1800"),
+        _tests("tests/cluster/packages/test_clean_install.py -v --timeout=1800"),
     ),
     "engine": Campaign(
         "each fault 30 times on PostgreSQL and etcd, and migrations, under load; firewalls",
@@ -211,15 +211,21 @@ CAMPAIGNS = {
     ),
     "failover": Campaign(
         "kill the leader 50 times under load, and restart each agent 10 times",
-        _tests("tests/cluster/test_failover.py tests/cluster/test_server_kill.py -s"),
+        _tests(
+            "tests/cluster/consensus/test_failover.py "
+            "tests/cluster/consensus/test_server_kill.py -s"
+        ),
     ),
     "fault": Campaign(
         "100 rounds of overlapping real faults, judged by Porcupine too; see build/faults.html",
-        _tests("tests/cluster/test_real_faults.py -s -rs"),
+        _tests("tests/cluster/consensus/test_real_faults.py -s -rs"),
     ),
     "fleet": Campaign(
         "100 real client agents, and the cluster of init, in procedures and faults; judges logs",
-        _tests("tests/cluster/test_fleet.py tests/cluster/test_procedure_logs.py -s"),
+        _tests(
+            "tests/cluster/long_runs/test_fleet.py "
+            "tests/cluster/long_runs/test_procedure_logs.py -s"
+        ),
     ),
     "from-consul": Campaign(
         "Consul fleets with Patroni move over, back and over again; also with each step killed",
@@ -227,7 +233,7 @@ CAMPAIGNS = {
     ),
     "fuzz": Campaign(
         "20,000 requests made out of the API's document, most of them nonsense",
-        _tests("tests/cluster/test_fuzz.py tests/cluster/test_bad_input.py -s"),
+        _tests("tests/cluster/overload/test_fuzz.py tests/cluster/overload/test_bad_input.py -s"),
     ),
     "kubernetes": Campaign(
         "the chart's 11 procedures and their 121 pairs in the cluster of KUBECONFIG; takes hours",
@@ -243,15 +249,15 @@ CAMPAIGNS = {
     ),
     "lock": Campaign(
         "a lock, 20 processes and servers that are killed, for a minute",
-        _tests("tests/cluster/test_lock.py -s"),
+        _tests("tests/cluster/keys/test_lock.py -s"),
     ),
     "loop": Campaign(
         "no step of the event loop takes 50 ms, with 600,000 keys and 50,000 instances",
-        _tests("tests/cluster/test_event_loop.py -s"),
+        _tests("tests/cluster/overload/test_event_loop.py -s"),
     ),
     "lost-disk": Campaign(
         "servers are wiped, cloned and restored, 50 times each, under load",
-        _tests("tests/cluster/test_lost_disks.py -s"),
+        _tests("tests/cluster/lost_data/test_lost_disks.py -s"),
     ),
     "membership": Campaign(
         "the membership simulation with 200 nodes, for a virtual hour",
@@ -263,11 +269,13 @@ CAMPAIGNS = {
     ),
     "network": Campaign(
         "a cluster whose network is cut, slow and lossy, for minutes",
-        _tests("tests/cluster/test_network.py tests/cluster/test_idle_connections.py -s"),
+        _tests(
+            "tests/cluster/consensus/test_network.py tests/cluster/keys/test_idle_connections.py -s"
+        ),
     ),
     "power": Campaign(
         "over 20 power cuts of virtual machines that run the archive; needs root and qemu",
-        _tests("tests/cluster/test_power.py -s -rs --timeout=0"),
+        _tests("tests/cluster/lost_data/test_power.py -s -rs --timeout=0"),
     ),
     "procedures": Campaign(
         "200 simulated and 6 real sequences of the manual's procedures; green must mean working",
@@ -276,7 +284,7 @@ CAMPAIGNS = {
     "random": Campaign("every randomized test with other values, 20 times", _randomized),
     "restore": Campaign(
         "kill a server 50 times in the middle of a restore",
-        _tests("tests/cluster/test_restore.py -s"),
+        _tests("tests/cluster/lost_data/test_restore.py -s"),
     ),
     "simulation": Campaign(
         "whole agents on a virtual clock: 10,000 seeds of a minute, 100 of 20 minutes; takes hours",
@@ -284,11 +292,11 @@ CAMPAIGNS = {
     ),
     "soak": Campaign(
         "ever new names with small and default limits; two hours of ordinary use; see build/soak",
-        _tests("tests/cluster/test_soak.py -s"),
+        _tests("tests/cluster/long_runs/test_soak.py -s"),
     ),
     "stranger": Campaign(
         "attacks on every port of a cluster, ten times in random order",
-        _tests("tests/cluster/test_strangers.py -s"),
+        _tests("tests/cluster/overload/test_strangers.py -s"),
     ),
     "timing": Campaign("every test that has a limit of time, in its short form", _timing),
     "ui": Campaign(

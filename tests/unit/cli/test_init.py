@@ -1,4 +1,4 @@
-"""The files of `registry init`. `tests/cluster/test_init.py` runs a cluster from them."""
+"""The files of `registry init`. `tests/cluster/commands/test_init.py` runs a cluster from them."""
 
 import json
 import os

@@ -124,10 +124,10 @@ SHOWN_BY = {
     "unit/features/kv/test_versions_api.py::test_the_setting_limits_the_size_of_all_versions": (
         "kv_versions.bytes_max"
     ),
-    "cluster/test_agent_life.py::test_sighup_reloads_and_sigterm_ends_cleanly": "pid_file",
-    "cluster/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
+    "cluster/agent/test_agent_life.py::test_sighup_reloads_and_sigterm_ends_cleanly": "pid_file",
+    "cluster/agent/test_certificates.py::test_a_reload_shows_the_renewed_certificate_and_refuses_a_"
     "broken_pair": "cert_file key_file",
-    "cluster/test_command_line.py::test_exec_on_many_nodes": "disable_remote_exec",
+    "cluster/commands/test_command_line.py::test_exec_on_many_nodes": "disable_remote_exec",
     "unit/features/external_checks/test_probers.py::test_no_probe_leaves_the_listed_networks": (
         "external_check_cidrs"
     ),
@@ -231,7 +231,8 @@ SHOWN_BY = {
         "leave_on_terminate skip_leave_on_interrupt"
     ),
     "unit/plugins/test_log_engines.py::test_registry_log_engines": "log_engine",
-    "cluster/test_absent_agents.py::test_an_agent_that_stays_away_is_removed": "restart_grace",
+    "cluster/discovery/test_absent_agents.py"
+    "::test_an_agent_that_stays_away_is_removed": "restart_grace",
     "unit/config/test_key_effects.py::test_a_client_advertises_its_reconnect_timeout": (
         "advertise_reconnect_timeout"
     ),

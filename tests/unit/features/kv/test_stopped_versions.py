@@ -1,10 +1,9 @@
-"""A prefix that leaves `kv_versions.prefixes` stops commands, and keeps its versions."""
+"""A prefix that leaves `kv_versions.prefixes` stops recording, and keeps its versions."""
 
 import random
 
 import pytest
 
-from registry.features.kv.versions import commands
 from registry.features.kv.versions import storage
 from registry.features.kv.versions.commands import (
     PurgeVersions,
@@ -106,7 +105,7 @@ def test_the_versions_are_dropped_below_level_8():
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_read_is_true_or_refused_while_prefixes_come_and_go(seed, monkeypatch):
-    monkeypatch.setattr(commands, "PIECE", 1)
+    monkeypatch.setattr("registry.features.kv.versions.commands.PIECE", 1)
     rng = random.Random(seed)
     replica = newest_replica()
     keys = [b"config/a/1", b"config/a/2", b"config/b", b"x"]

@@ -39,7 +39,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.fresh_interpreter
 
 ROUNDS = size(1, 10)
 SEED = seed_from("REGISTRY_STRANGERS_SEED")
-RECORDINGS = Path(__file__).parents[1] / "unit" / "membership" / "testdata" / "gossip"
+RECORDINGS = Path(__file__).parents[2] / "unit" / "membership" / "testdata" / "gossip"
 
 #: Limit for the 95th percentile of the latency of writes and default reads during an attack.
 LATENCY_MAX_S = 0.2

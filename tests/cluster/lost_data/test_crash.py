@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 ROUNDS = size(9, 200)
 SEED = seed_from("REGISTRY_CRASH_SEED")
 WRITERS = 8
-PLUGIN = Path(__file__).resolve().parents[2] / "plugins" / "registry-sqlite"
+PLUGIN = Path(__file__).resolve().parents[3] / "plugins" / "registry-sqlite"
 
 
 class Writer(threading.Thread):

@@ -14,7 +14,7 @@ from registry.testing.process import AgentProcess, wait_until
 
 pytestmark = pytest.mark.slow
 
-SQLITE = f"-plugin-dir={Path(__file__).resolve().parents[2] / 'plugins' / 'registry-sqlite'}"
+SQLITE = f"-plugin-dir={Path(__file__).resolve().parents[3] / 'plugins' / 'registry-sqlite'}"
 TOKENS = {"initial_management": "root", "default": "root"}
 ACL: dict[str, object] = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}
 

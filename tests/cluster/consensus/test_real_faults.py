@@ -42,7 +42,7 @@ pytestmark = pytest.mark.slow
 ROUNDS = size(1, 100)
 SEED = seed_from("REGISTRY_FAULT_SEED")
 CHOSEN = set(filter(None, os.environ.get("REGISTRY_FAULTS", "").split(",")))
-REPORT = Path(__file__).parents[2] / "build" / "faults.html"
+REPORT = Path(__file__).parents[3] / "build" / "faults.html"
 
 #: The shortest time for which all faults of a round are in effect together.
 OVERLAP_S_MIN = 2.0
