@@ -329,8 +329,8 @@ def test_from_the_previous_version_and_back(tmp_path: Path, setup: str) -> None:
 
 @pytest.mark.campaign
 @pytest.mark.timeout(1800)
-def test_from_pip_on_the_oldest_python_to_the_archive_and_back(tmp_path: Path) -> None:
-    old = installed_by_pip(tmp_path / "old", PREVIOUS_VERSION, "python3.11")
+def test_from_pip_to_the_archive_and_back(tmp_path: Path) -> None:
+    old = installed_by_pip(tmp_path / "old", PREVIOUS_VERSION, "python3.14")
     new = unpacked(built_archive(tmp_path / "dist"), tmp_path / "new")
     with primary_of(tmp_path, old) as cluster:
         asyncio.run(UpgradeByTheManual(cluster).run(old, new, 1))

@@ -35,6 +35,7 @@ FORMER_VERSIONS = {
     "0.12.0": ("77a5cc41b", 4),
     "0.13.0": ("34c957087", 5),
     "0.14.0": ("19df55771", 6),
+    "0.15.0": ("e565b2810", 7),
 }
 PREVIOUS_VERSION = list(FORMER_VERSIONS)[-1]
 
