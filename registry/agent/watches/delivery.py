@@ -17,6 +17,7 @@ from registry.runtime.backoff import Backoff
 from registry.runtime.tasks import task_group
 from registry.runtime.wall_clock import now_ms
 from registry.values.definitions import WatchDefinition
+from registry.values.telemetry.log_fields import LogFields, Quoted
 
 logger = logging.getLogger("registry.agent")
 
@@ -144,7 +145,7 @@ class Delivery:
         elif isinstance(error, StillHangs):
             failure = HandlerFailed(str(error))
         else:  # the text of a plugin's error might quote a secret
-            failure = HandlerFailed("error in the plugin", f"cause={str(error)!r}")
+            failure = HandlerFailed("error in the plugin", LogFields(cause=Quoted(error)))
         will_retry = watch.always_retry or (failure.is_transient and watch.type != "event")
         will_retry |= isinstance(error, StillHangs)  # the handler has not seen this data
         needs_reload = not will_retry and watch.type != "event"

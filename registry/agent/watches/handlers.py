@@ -29,7 +29,7 @@ from registry.hooks import WatchHandler
 from registry.plugins import Plugins
 from registry.redaction import redact_url
 from registry.values.definitions import WatchDefinition, unpack_settings
-from registry.values.telemetry.log_fields import LogFields
+from registry.values.telemetry.log_fields import LogFields, Quoted
 from registry.values.text.durations import SECOND, format_duration
 from registry.values.watch_types import PARAMETERS, WATCH_TYPES, watch_error
 
@@ -39,7 +39,7 @@ OUTPUT_BYTES_MAX = 4096
 #: With these statuses, an endpoint says that it has not handled the request, but may do so later.
 BUSY_STATUSES = (429, 503)
 SHELL = "/bin/sh"
-OUTPUT_WITHHELD = "(its output is not logged, because a configuration may contain secrets)"
+OUTPUT_WITHHELD = Quoted("its output is not logged, because a configuration may contain secrets")
 
 
 class ExecHandler:
@@ -68,11 +68,12 @@ class ExecHandler:
             logger.debug("watch handler output: handler=%s output=%s", self._program, text)
         if status != 0:
             text = f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+            details = LogFields(handler=self._program)
             if not self._logs_output:
-                raise HandlerFailed(text, f"handler={self._program} {OUTPUT_WITHHELD}")
-            details = f"handler={self._program} stderr={_without_paths(errors.text().strip())!r}"
+                raise HandlerFailed(text, LogFields(details, note=OUTPUT_WITHHELD))
+            details["stderr"] = Quoted(_without_paths(errors.text().strip()))
             if output.text() != errors.text():  # not quoted: handlers often print watched values
-                details += " (its standard output is logged only with log_level debug)"
+                details["note"] = Quoted("its standard output is logged only with log_level debug")
             raise HandlerFailed(text, details)
 
 

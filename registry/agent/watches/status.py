@@ -20,10 +20,10 @@ class HandlerFailed(Exception):
     """
 
     def __init__(
-        self, text: str, details: LogFields | str = "", *, is_transient: bool = False
+        self, text: str, details: LogFields | None = None, *, is_transient: bool = False
     ) -> None:
         super().__init__(text)
-        self.details = details
+        self.details = details or LogFields()
         self.is_transient = is_transient
 
 

@@ -411,13 +411,11 @@ class Bootstrap(Inquiry):
     async def _join(self, decision: Join) -> None:
         await self.consensus.adopt_cluster(decision.cluster_id)
         self._has_found_cluster = self.waits_for_leader = True
-        text = (
-            "found a cluster to join, and waits for its leader to send the state: "
-            f"cluster={decision.cluster_id or 'unnamed'}"
-        )
-        if text != self._logged_reason:
+        form = "found a cluster to join, and waits for its leader to send the state: cluster=%s"
+        cluster = decision.cluster_id or "unnamed"
+        if (text := form % cluster) != self._logged_reason:
             self._logged_reason = text
-            logger.info("%s", text)
+            logger.info(form, cluster)
 
     async def _create(self, configuration: Configuration) -> None:
         await self.consensus.bootstrap(configuration)

@@ -20,12 +20,21 @@ _FIELD = re.compile(
 _PLACEHOLDER = re.compile(r"%|(?<=[%.-])\*")
 
 
+class Quoted(str):
+    """A value of `LogFields` that the text format writes as `%r` does, so on one line."""
+
+    __slots__ = ()
+
+
 class LogFields(dict[str, object]):
     """Fields as one argument of a log call, for a lone `%s`."""
 
     @override
     def __str__(self) -> str:
-        return " ".join(f"{key}={_as_text(str(value))}" for key, value in self.items())
+        return " ".join(
+            f"{key}={value!r}" if isinstance(value, Quoted) else f"{key}={_as_text(str(value))}"
+            for key, value in self.items()
+        )
 
 
 class LogLine(NamedTuple):

@@ -72,7 +72,7 @@ async def test_a_program_that_fails_says_why(definition: WatchDefinition, text: 
     with pytest.raises(HandlerFailed) as caught:
         await call(definition, 1, b"1")
     assert text in f"{caught.value} {caught.value.details}"
-    assert len(caught.value.details) < 6000
+    assert len(str(caught.value.details)) < 6000
     assert not caught.value.is_transient
 
 

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from registry.values.telemetry.log_fields import log_line
 from support.access.guarded import ROOT, guarded_agent, rules
 
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
@@ -84,6 +85,10 @@ async def test_the_list_shows_results_but_no_secrets(
         assert "SEKRET" not in str(found)
         assert ROOT not in str(found)
         assert "stderr='SEKRET reason'" in caplog.text
+        logged = {fields.get("watch"): fields for _, _, fields in map(log_line, caplog.records)}
+        assert (
+            logged["key bad"].items() >= {"handler": "/bin/sh", "stderr": "SEKRET reason"}.items()
+        )
         assert await agent.status("GET agent/watches", await agent.token(key=":read")) == 403
         token = await agent.token(agent=":read", key="=bad:read")
         assert await agent.run_command(token, "watches") == 0
