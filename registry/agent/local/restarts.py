@@ -2,7 +2,7 @@
 
 The service gets the restart check, which is critical. The agent removes that check by itself once
 the service's own checks have a verdict on the new program. So the caller may die at any moment,
-and the check is never stored.
+and the check is never stored. A service without checks waits for the caller to report a start.
 """
 
 import math
@@ -25,6 +25,7 @@ from registry.values.catalog import (
     PASSING,
     RESTART_LEASE_S,
     RESTART_NAME,
+    RESTART_PATH,
     RESTART_PREFIX,
     RESTART_REASON,
 )
@@ -38,6 +39,11 @@ STARTING_S: Final = 20.0
 HEARTBEAT_S: Final = 10.0
 #: The time that a program without any check gets to start.
 UNCHECKED_S: Final = 2.0
+
+_STOPPED: Final = (
+    "The program has stopped. It returns to discovery when `appconfig exec` starts it again. If "
+    "you have started it in another way, send DELETE {}/{}"
+)
 
 
 def restart_check(service_id: str, token: str) -> CheckDefinition:
@@ -61,6 +67,10 @@ class _Restart:
     excused_until: float
     #: Whether the caller has reported the start of the new program.
     has_started: bool = False
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.check.status == CRITICAL and not self.has_started
 
 
 class Restarts:
@@ -150,6 +160,8 @@ class Restarts:
             if restart:
                 self._installer.drop_check(restart.check.check_id)
             return math.inf
+        if restart.is_stopped and not checks and now >= restart.since:
+            self._runs.set_output(restart.check, _STOPPED.format(RESTART_PATH, service_id))
         is_excused = restart.check.status == CRITICAL and now < restart.excused_until
         for check in probes:
             check.excuse = partial(self._show_failure, restart) if is_excused else None
@@ -179,10 +191,9 @@ def _is_over(
 def _last_moment(restart: _Restart, checks: list[LocalCheck], probes: list[LocalCheck]) -> float:
     """Return when the service returns without a verdict. A probe always ends in one.
 
-    A TTL check still passes for a program that has exited. So without a start, the service waits
-    for a heartbeat or for the end of the TTL.
+    Only a probe notices a program that has exited. So without a start, the service waits for a
+    heartbeat or for the end of the TTL, and without any check it stays out.
     """
-    if not checks:
-        return restart.since + UNCHECKED_S
-    is_stopped = restart.check.status == CRITICAL and not restart.has_started
-    return math.inf if probes or is_stopped else restart.since + HEARTBEAT_S
+    if probes or restart.is_stopped:
+        return math.inf
+    return restart.since + (HEARTBEAT_S if checks else UNCHECKED_S)

@@ -166,9 +166,10 @@ class Restarts:
         instance = self._instance
         has_left = False
         if instance.is_guest and instance.follows:
-            if phase is _Phase.STARTING:
-                self._tell_start()
-            elif phase is not _Phase.SERVING:
+            if phase is _Phase.STARTING and not self._tell_start():
+                self._note_answer(turn, has_effect=False)
+                return _RENEWAL_S
+            if phase in (_Phase.STOPPING, _Phase.ENDING):
                 has_left = self._tell_stop(is_renewal=self._answer == (turn, True))
         with self._changed:
             self._note_answer(turn, has_effect=has_left)
@@ -189,10 +190,13 @@ class Restarts:
                 self._say(f"the instance stays in discovery during restarts: {error}")
             return False
 
-    def _tell_start(self) -> None:
-        # If this fails, the lease of the restart ends by itself.
-        with suppress(RegistryError):
+    def _tell_start(self) -> bool:
+        """Return False if it must be repeated: a service without checks stays out until then."""
+        try:
             self._instance.client.delete(*self._target, timeout=RESPONSE_S)
+        except RegistryError as error:
+            return not is_outage(error)
+        return True
 
     @property
     def _target(self) -> tuple[str, dict[str, str | None]]:

@@ -21,6 +21,7 @@ import pytest
 
 from registry.cli.appconfig import instance as instance_module
 from registry.cli.appconfig import options, sidecar
+from registry.cli.appconfig import restarts as restarts_module
 from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.source import Source
 from registry.cli.appconfig.supervisor import Changed, Event, Events, Signalled, Supervisor
@@ -644,3 +645,14 @@ def test_children_that_ignore_sigterm_end_with_the_program(tmp_path: Path) -> No
     for pid in run.pids():
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)
+
+
+@pytest.mark.parametrize(("status", "is_repeated"), [(503, True), (403, False)])
+def test_the_start_of_anothers_service_is_reported_again_after_an_outage(
+    status: int, is_repeated: bool
+) -> None:
+    instance = Mock(id="web-1", node="", is_guest=True, follows=True)
+    instance.client.delete.side_effect = ApiError(status, "")
+    restarts = Restarts(instance, drain_s=0, say=pytest.fail)
+    pause_s = restarts._send_as_guest(restarts_module._Phase.STARTING, 0)
+    assert (pause_s is not None) == is_repeated

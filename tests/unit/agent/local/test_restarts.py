@@ -1,8 +1,8 @@
-"""When a service with only a TTL check returns to discovery after its program has stopped."""
+"""When a service without a probe returns to discovery after its program has stopped."""
 
 import pytest
 
-from registry.agent.local.restarts import HEARTBEAT_S, restart_check
+from registry.agent.local.restarts import HEARTBEAT_S, UNCHECKED_S, restart_check
 from registry.values.catalog import RESTART_LEASE_S
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from support.agents.local_agent import SECOND, running
@@ -63,3 +63,22 @@ async def test_an_earlier_start_does_not_count_for_the_next_stop(wait, restarts)
     await restarts.leave("web")
     await wait(60)
     assert restarts.is_out("web")
+
+
+async def test_without_any_check_it_stays_out_until_a_start(local, wait, restarts):
+    await local.add_service(ServiceDefinition(id="job", name="job"))
+    await restarts.announce(restart_check("job", ""), lambda: None, None)
+    await restarts.leave("job")
+    await wait(TTL_S)
+    assert restarts.is_out("job")
+    assert "DELETE /v1/agent/service/restart/job" in local.check("_restart:job").output
+    restarts.note_start("job")
+    await wait(UNCHECKED_S + 0.1)
+    assert not local.check("_restart:job")
+
+
+async def test_a_restart_that_was_only_announced_is_forgotten(local, wait, restarts):
+    await local.add_service(ServiceDefinition(id="job", name="job"))
+    await restarts.announce(restart_check("job", ""), lambda: None, None)
+    await wait(RESTART_LEASE_S + UNCHECKED_S + 0.1)
+    assert not local.check("_restart:job")
