@@ -131,7 +131,7 @@ def _supervise(
     first: Changed,
 ) -> int:
     def on_alive(is_alive: bool) -> None:
-        target.set_alive(is_alive)
+        target.installer.set_alive(is_alive)
         if heartbeat:
             heartbeat.set_running(is_alive)
 

@@ -5,22 +5,25 @@ import os
 import stat
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 #: Contents, by absolute path.
 Files = Mapping[Path, bytes]
+#: The permissions of all files, or a function that gives those of each.
+Mode = int | Callable[[Path], int]
 
 _SHARED = stat.S_ISVTX | stat.S_IWOTH
 
 
-def changed_files(files: Files, mode: int) -> Files:
+def changed_files(files: Files, mode: Mode) -> Files:
     """Return the files that are not yet on disk with this content and mode."""
 
     def is_current(path: Path) -> bool:
         try:
-            has_mode = sys.platform == "win32" or path.stat().st_mode == stat.S_IFREG | mode
+            wanted = stat.S_IFREG | _mode_of(path, mode)
+            has_mode = sys.platform == "win32" or path.stat().st_mode == wanted
             return has_mode and path.read_bytes() == files[path]
         except OSError:
             return False
@@ -28,7 +31,7 @@ def changed_files(files: Files, mode: int) -> Files:
     return {path: body for path, body in files.items() if not is_current(path)}
 
 
-def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
+def replace_files(files: Files, mode: Mode, *, keeps_owner: bool = True) -> None:
     """Write temporary files and then rename them, so that a full disk changes no file.
 
     A replaced file keeps its owner and its group, as far as this user may set them. Raises
@@ -49,7 +52,7 @@ def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
                 if sys.platform != "win32":
                     if keeps_owner:
                         _copy_owner(path, descriptor)
-                    os.fchmod(descriptor, mode)
+                    os.fchmod(descriptor, _mode_of(path, mode))
                 os.fsync(descriptor)
         for path, beside in written.items():
             try:
@@ -57,6 +60,10 @@ def replace_files(files: Files, mode: int, *, keeps_owner: bool = True) -> None:
             except OSError as error:  # for example, the file is a mount point
                 reason = f"{path} cannot be replaced by a new file ({error.strerror})"
                 raise OSError(reason) from error
+
+
+def _mode_of(path: Path, mode: Mode) -> int:
+    return mode(path) if callable(mode) else mode
 
 
 @contextmanager

@@ -8,9 +8,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from registry.cli.appconfig.files import Mode
+from registry.cli.appconfig.installer import NEW_FILES, Installer
 from registry.cli.appconfig.instance import Instance, Registration, id_registered_for
 from registry.cli.appconfig.source import Part
-from registry.cli.appconfig.target import NEW_FILES, Output, Target
+from registry.cli.appconfig.target import Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
 from registry.cli.command import Invocation, UsageError, duration, duration_flag
 from registry.cli.file_arguments import is_stdout
@@ -27,7 +29,7 @@ def _signal(text: str) -> signal.Signals:
     return found
 
 
-def _mode(text: str) -> int:
+def file_mode(text: str) -> int:
     if not re.fullmatch("0?[0-7]{3}", text):
         raise ValueError("expected permissions such as 0640")
     return int(text, 8)
@@ -53,6 +55,12 @@ def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = s
     return Flag(name, f"{about}; may be repeated.", convert, repeat=True, metavar=metavar)
 
 
+INSTALLER = (
+    _text("check", "command", "Must succeed before a change. {} is a folder with the new files."),
+    _text("reload", "command", "Runs after the files have changed."),
+    duration_flag("command-timeout", "The time for -check and -reload; default 1m.", 60),
+)
+
 SHARED = (
     # These select the values, so a script's unset variable must not pass for a missing flag.
     _list("profile", "name", "A profile", _profiles).strict(),
@@ -71,10 +79,8 @@ SHARED = (
         "Write this file of the release, byte for byte, or with its ${name} replaced",
     ),
     switch("expand", "Replace ${name} in values by that value; ${name|url} escapes it for a URL."),
-    Flag("mode", "The permissions of the files; default 0600.", _mode, 0o600),
-    _text("check", "command", "Must succeed before a change. {} is a folder with the new files."),
-    _text("reload", "command", "Runs after the files have changed."),
-    duration_flag("command-timeout", "The time for -check and -reload; default 1m.", 60),
+    Flag("mode", "The permissions of the files; default 0600.", file_mode, 0o600),
+    *INSTALLER,
     duration_flag("settle", "Apply a change when it has been stable this long; default 1s.", 1),
     Flag(
         "wait",
@@ -217,36 +223,41 @@ def target_of(
     is_sidecar = starts_program or call["follow"] or call["check"] or call["reload"]
     if len(set(paths)) < len(paths) or (None in paths and (is_sidecar or len(paths) > 1)):
         raise UsageError("Each file needs a path of its own, as in -file=NAME=PATH")
-    if outputs and call["check"] and NEW_FILES not in call["check"]:
-        raise UsageError(f"-check would see the old files: name the new ones as {NEW_FILES}/NAME")
     return Target(
         outputs=outputs if outputs or starts_program else [Output(style, None)],
         rules=rules,
         expands=call["expand"],
         masks=bool(style.get("masked")),
-        mode=call["mode"],
-        check=call["check"],
-        reload=call["reload"],
-        command_timeout_s=call["command-timeout"] / 1e9,
+        installer=installer_of(call, call["mode"], has_files=bool(outputs)),
         starts_program=starts_program,
         say=say,
     )
 
 
+def installer_of(call: Invocation, mode: Mode, *, has_files: bool) -> Installer:
+    if has_files and call["check"] and NEW_FILES not in call["check"]:
+        raise UsageError(f"-check would see the old files: name the new ones as {NEW_FILES}/NAME")
+    timeout_s = call["command-timeout"] / 1e9
+    return Installer(
+        mode=mode, check=call["check"], reload=call["reload"], command_timeout_s=timeout_s
+    )
+
+
 def _merged(text: str, style: Part) -> Output:
     if named := re.fullmatch("([a-z]+)=(.*)", text):
-        return Output({**style, "format": named[1]}, _path(named[2]))
-    return Output(style, _path(text))
+        return Output({**style, "format": named[1]}, output_path(named[2]))
+    return Output(style, output_path(text))
 
 
 def _whole(text: str) -> Output:
     name, _, path = text.removeprefix(_EXPAND).partition("=")
     if not name:
         raise UsageError("-file needs the name of a file, as in -file=NAME=PATH")
-    return Output({"file": name}, _path(path), expands=text.startswith(_EXPAND))
+    return Output({"file": name}, output_path(path), expands=text.startswith(_EXPAND))
 
 
-def _path(text: str) -> Path | None:
+def output_path(text: str) -> Path | None:
+    """Return the absolute path of a file to write, or None for standard output."""
     if not text or is_stdout(text):
         return None
     path = Path(os.path.abspath(text))

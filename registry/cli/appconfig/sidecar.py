@@ -9,11 +9,12 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from registry.cli.appconfig.installer import NotReloaded
 from registry.cli.appconfig.instance import Reporter
 from registry.cli.appconfig.last_good import LastGood
 from registry.cli.appconfig.source import Missing, Result, Source, Unusable, is_outage
 from registry.cli.appconfig.supervisor import Changed
-from registry.cli.appconfig.target import NotReloaded, Target
+from registry.cli.appconfig.target import Target
 from registry.client import AgentUnreachable, ApiError
 from registry.errors import RegistryError
 from registry.runtime.backoff import Backoff, retry_pause_s

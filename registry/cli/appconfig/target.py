@@ -1,7 +1,6 @@
-"""Installs a configuration on the host: chooses variables, checks, writes files and reloads."""
+"""Turns a fetched configuration into the files and variables of a program."""
 
 import re
-import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,30 +9,21 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from registry.api_objects.variables import LEFT_OUT, OfferedVariables
-from registry.cli.appconfig.files import Files, changed_files, preview, replace_files
+from registry.cli.appconfig.installer import Installer
 from registry.cli.appconfig.source import Part, Result, Unusable
 from registry.cli.appconfig.supervisor import Changed
-from registry.cli.appconfig.variables import Choice, VariableRules, without_credentials
+from registry.cli.appconfig.variables import Choice, VariableRules
 from registry.cli.output import say_bytes
 from registry.errors import InvalidInput
-from registry.programs.guardian import now
-from registry.programs.program import GRACE_S, Program, inherited_environment
 from registry.spelling import closest_name, did_you_mean
 from registry.values.text.quote import first_few
 from registry.values.text.references import expanded, names_in
-
-#: In a check command, the directory with the new files.
-NEW_FILES: Final = "{}"
 
 _NAMES_SHOWN_MAX: Final = 50
 
 #: Matches the API's JSON escapes of `<`, `>` and `&`. It also matches an escaped backslash, so that
 #: the second backslash is not taken for the start of an escape.
 _HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
-
-
-class NotReloaded(Unusable):
-    """The reload has failed, and the new files stay, since the former files did not help."""
 
 
 class Output(NamedTuple):
@@ -64,24 +54,17 @@ class Target:
     outputs: Sequence[Output]
     rules: VariableRules | None
     expands: bool  # whether the references in variables are filled in
-    mode: int
+    installer: Installer
     masks: bool  # whether secrets are hidden
-    check: str
-    reload: str
-    command_timeout_s: float
     #: Whether our supervisor starts the program, and restarts it for new variables.
     starts_program: bool
     say: Callable[[str], None]
     #: The release under trial that -reload gives the program, before our supervisor learns of it.
     on_trial: int = 0
-    _has_exited: bool = False  # whether our supervisor waits for a change to start the program
-    _reloading: Program | None = None  # the -reload command that runs now
-    _files: Files = field(default_factory=dict)  # as last installed
     _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
     _offered: OfferedVariables = field(default_factory=dict)  # as last installed
     _changes_left_out: tuple[str, ...] = ()
     _remarks: Collection[str] = ()  # as last said
-    _not_reloaded: Files = field(default_factory=dict)  # the files that stayed after `NotReloaded`
 
     @property
     def parts(self) -> list[Part]:
@@ -96,16 +79,6 @@ class Target:
     @property
     def prints(self) -> bool:
         return any(each.path is None for each in self.outputs)
-
-    def set_alive(self, is_alive: bool) -> None:
-        """Note that the program has started or ended. Any thread may call it.
-
-        A reload ends with the program. It may be waiting for the program, and would then hold
-        back the rollback that starts the program again.
-        """
-        self._has_exited = not is_alive
-        if not is_alive and (reloading := self._reloading):
-            reloading.stop()
 
     def apply(self, result: Result) -> Changed:
         """Install a fetched configuration, and return what has changed. Raises `Unusable`."""
@@ -125,13 +98,10 @@ class Target:
             last_line = body.rstrip().rpartition(b"\n")[2].decode(errors="replace")
             if output.part.get("format") == "env" and last_line.startswith(LEFT_OUT):
                 self.say(last_line.removeprefix("# "))
-        self.on_trial = result.release if self.reload and result.is_canary else 0
-        reloads = bool(self.reload) and not self._has_exited
-        try:
-            is_new = self._install(files, variables, reloads)
-        except OSError as error:
-            raise Unusable(f"cannot write the files: {error}", "write-failed") from error
-        self._files = files
+        self.on_trial = result.release if self.installer.reload and result.is_canary else 0
+        reloads = self.installer.reloads
+        restarts = self.starts_program and variables != self._variables
+        is_new = self.installer.install(files, variables, reloads=reloads, restarts=restarts)
         self._note_changes_left_out(offered, choice)
         self._variables = variables
         return Changed(
@@ -143,93 +113,6 @@ class Target:
             unfilled=tuple(choice.unfilled),
             changes_left_out=self._changes_left_out,
         )
-
-    def _install(self, files: Files, variables: Mapping[str, str], reloads: bool) -> bool:
-        """Run -check, write the files and run -reload. Return whether the files have changed."""
-        changed = changed_files(files, self.mode)
-        # The disk may already be up to date because another sidecar writes the same files. So also
-        # compare with the files that we installed last.
-        is_new = bool(changed or (self._files and files != self._files))
-        restarts = self.starts_program and variables != self._variables
-        if self.check and (is_new or restarts):
-            self._check(files, variables)
-        if reloads and not restarts and (is_new or self._owes_reload(files)):
-            self._replace_and_reload(files, changed)
-        else:
-            replace_files(changed, self.mode)
-        self._note_loaded(files)
-        return is_new
-
-    def _check(self, files: Files, variables: Mapping[str, str]) -> None:
-        if not files:
-            self._run("check", self.check, variables)
-            return
-        with preview(files) as folder:
-            self._run("check", self.check.replace(NEW_FILES, shlex.quote(str(folder))), variables)
-
-    def _replace_and_reload(self, files: Files, changed: Files) -> None:
-        """If the reload fails, the former files return only if the program then reloads them.
-
-        A program that is down reloads nothing, and the former files may be why it cannot start.
-        """
-        former = self._files or {path: path.read_bytes() for path in changed if path.is_file()}
-        replace_files(changed, self.mode)
-        try:
-            self._run("reload", self.reload, {})
-        except Unusable as error:
-            # A retry leaves the files alone, because the program may start at any moment.
-            is_retry = files == self._not_reloaded
-            if former and former != files and not is_retry and self._reloads(former):
-                self._note_loaded(files)
-                raise
-            replace_files(changed_files(files, self.mode), self.mode)
-            self._not_reloaded = files
-            replace_files({_reload_marker(files): b""}, self.mode)
-            raise NotReloaded(f"{error}; the new files stay in place", error.kind) from error
-
-    def _reloads(self, files: Files) -> bool:
-        try:
-            replace_files(files, self.mode)
-            self._run("reload", self.reload, {})
-        except OSError, Unusable:
-            return False
-        return True
-
-    def _owes_reload(self, files: Files) -> bool:
-        return bool(self._not_reloaded) or _reload_marker(files).exists()
-
-    def _note_loaded(self, files: Files) -> None:
-        if self.reload and self._owes_reload(files):
-            self._not_reloaded = {}
-            _reload_marker(files).unlink(missing_ok=True)
-
-    def _run(self, kind: str, command: str, variables: Mapping[str, str]) -> None:
-        """Run a command. Its output may quote secrets, so it goes to stderr and into no report."""
-        stop_at = now() + self.command_timeout_s
-        with Program(
-            ["/bin/sh", "-c", command],
-            environment={**without_credentials(inherited_environment()), **variables},
-            output=2,
-            keeps_background=kind == "reload",
-            deadline=(stop_at, stop_at + GRACE_S),
-        ) as program:
-            status = self._wait_for_reload(program) if kind == "reload" else program.wait()
-        if program.has_expired:
-            text = f"the {kind} command did not end within {self.command_timeout_s:g} s"
-            raise Unusable(text, f"{kind}-failed")
-        if status:
-            raise Unusable(f"the {kind} command failed with status {status}", f"{kind}-failed")
-
-    def _wait_for_reload(self, reloading: Program) -> int:
-        """Return its status, or 0 if the program has ended: our supervisor reports that."""
-        self._reloading = reloading
-        try:
-            if self._has_exited:
-                reloading.stop()
-            status = reloading.wait()
-        finally:
-            self._reloading = None
-        return 0 if self._has_exited else status
 
     def _choose(self, offered: OfferedVariables, references: Iterable[str]) -> Choice:
         """Choose the variables, and say what is new about those that are not set."""
@@ -259,12 +142,6 @@ class Target:
             if changed:
                 self.say(f"changed, but not passed on to the program: {_shown(changed)}; see -env")
         self._offered = offered
-
-
-def _reload_marker(files: Files) -> Path:
-    """Return the file that tells our next run to reload, although the files are up to date."""
-    first = min(files)
-    return first.with_name(f".{first.name}.not-reloaded")
 
 
 def _text(body: bytes) -> str:
