@@ -62,7 +62,7 @@ InitialStatus = OpenEnum[Literal["", "passing", "warning", "critical"]]
 #: The type of a watch. `registry.values.watch_types` has the parameters of each.
 WatchKind = OpenEnum[Literal[
     "key", "keyprefix", "services", "nodes", "service", "checks", "event", "connect_roots",
-    "connect_leaf", "agent_service", "appconfig",
+    "connect_leaf", "agent_service", "appconfig", "instances",
 ]]  # fmt: skip
 
 #: What an entry of the timeline is about.

@@ -39,6 +39,7 @@ class WatchData(bytes):
     | "services" | `services`: the tags by the service's name |
     | "nodes" | `nodes`: each `Node` |
     | "service" | `instances`: each `InstanceHealth` |
+    | "instances" | `instances_by_service`: the `InstanceHealth`s by the service's name |
     | "checks" | `checks`: each `Check` |
     | "event" | `events`: each new `UserEvent` |
     | "agent_service" | `service`: the `Service` |
@@ -49,6 +50,7 @@ class WatchData(bytes):
     services: Mapping[str, Sequence[str]] = {}
     nodes: Sequence[Node] = ()
     instances: Sequence[InstanceHealth] = ()
+    instances_by_service: Mapping[str, Sequence[InstanceHealth]] = {}
     checks: Sequence[Check] = ()
     events: Sequence[UserEvent] = ()
     service: Service | None = None

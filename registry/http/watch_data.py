@@ -27,7 +27,7 @@ from registry.http.watch_filters import compiled_filter
 from registry.plugin_api import Configuration
 from registry.runtime.background import Throttle, in_background
 from registry.values.definitions import WatchDefinition
-from registry.values.watch_types import encode, for_handler, reencode
+from registry.values.watch_types import by_service, encode, for_handler, reencode
 
 #: Watch type -> the function that converts one item of the result to its API object.
 _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
@@ -35,8 +35,12 @@ _ITEM_OBJECTS: Mapping[str, Callable[[Any], Any]] = {
     "keyprefix": lambda pair: msgspec.json.decode(entry_json(*pair)),
     "nodes": node_object,
     "service": instance_object,
+    "instances": instance_object,
     "checks": check_object,
 }
+
+#: Longer lists are encoded in the background.
+_LOOP_ITEMS_MAX = 100
 
 
 async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
@@ -45,16 +49,24 @@ async def render_watch(watch: WatchDefinition, value: Any) -> bytes:
     A plugin's handler gets a `WatchData`. Raises `Rejected` if the watch's filter is invalid.
     """
     kind = watch.type
-    shown = value
+    if kind == "appconfig":
+        return await in_background(lambda _: _configuration_data(value))
+    shown = None
     if watch.filter:
         value, shown = await _filtered(watch, value)
-    elif kind in _ITEM_OBJECTS:
-        shown = list(map(_ITEM_OBJECTS[kind], value))
-    elif kind == "agent_service":
+    if kind in _ITEM_OBJECTS and len(value) > _LOOP_ITEMS_MAX:
+        return await in_background(lambda _: _encoded(watch, value, shown))
+    return _encoded(watch, value, shown)
+
+
+def _encoded(watch: WatchDefinition, value: Any, shown: Any) -> bytes:
+    """`shown` is the API's form of `value`, or None if that is still to be made."""
+    kind = watch.type
+    if kind == "agent_service":
         rendered = agent_service_object(*value)
         shown = msgspec.structs.replace(rendered, content_hash=content_hash(rendered))
-    elif kind == "appconfig":
-        return await in_background(lambda _: _configuration_data(value))
+    elif shown is None:
+        shown = list(map(_ITEM_OBJECTS[kind], value)) if kind in _ITEM_OBJECTS else value
     encoded = encode(for_handler(kind, msgspec.to_builtins(shown))).encode()
     return _with_types(encoded, kind, value) if watch.plugin_handler else encoded
 
@@ -79,6 +91,8 @@ def _with_types(encoded: bytes, kind: WatchKind, value: Any) -> WatchData:
             data.nodes = list(value)
         case "service":
             data.instances = list(value)
+        case "instances":
+            data.instances_by_service = by_service(value, lambda row: row.service.name)
         case "checks":
             data.checks = list(value)
         case "event":

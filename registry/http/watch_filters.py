@@ -23,6 +23,7 @@ _FILTERED: Mapping[str, type] = {
     "services": ServiceNodeObject,
     "nodes": NodeObject,
     "service": InstanceObject,
+    "instances": InstanceObject,
     "checks": CheckObject,
 }
 

@@ -7,10 +7,11 @@ share them. Source: the API documentation, and recorded output of `watch`.
 
 import json
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from registry.characters import fold
 from registry.enums import Resource, WatchKind, is_one_of
 from registry.values.text.paths import key_path
 
@@ -37,6 +38,9 @@ WATCH_TYPES: Final[dict[WatchKind, WatchType]] = {
     "service": WatchType(
         "/v1/health/service/", "service", ("stale", "tag", "passingonly", "filter")
     ),
+    "instances": WatchType(
+        "/v1/health/services", optional=("stale", "tag", "passingonly", "filter")
+    ),
     "checks": WatchType("/v1/health/", optional=("stale", "service", "state", "filter")),
     "event": WatchType("/v1/event/list", optional=("name",)),
     "appconfig": WatchType("/v1/appconfig/", "app", ("stale", "profile")),
@@ -53,6 +57,7 @@ RESOURCES: Final[dict[WatchKind, Resource]] = {
     "services": "service",
     "nodes": "node",
     "service": "service",
+    "instances": "service",
     "checks": "service",
     "event": "event",
     "agent_service": "service",
@@ -92,7 +97,7 @@ def watch_error(kind: str, given: Mapping[str, Any]) -> str | None:
 
 def needs_nodes(kind: WatchKind, expression: str) -> bool:
     """Whether a watch with this filter needs `node:read` besides its entry in `RESOURCES`."""
-    return kind in ("service", "checks") or (kind == "services" and bool(expression))
+    return kind in ("service", "instances", "checks") or (kind == "services" and bool(expression))
 
 
 def endpoint(kind: WatchKind, given: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -126,11 +131,23 @@ def for_handler(kind: WatchKind, answer: Any) -> Any:
             return dict(sorted((answer or {}).items()))
         case "service":
             return [_instance(entry) for entry in answer or []]
+        case "instances":
+            return by_service(map(_instance, answer or []), lambda row: row["Service"]["Service"])
         case "checks":
             return [_check(check) for check in answer or []]
         case "nodes" | "event":
             return answer or []
     return answer
+
+
+def by_service[Row](rows: Iterable[Row], name_of: Callable[[Row], str]) -> dict[str, list[Row]]:
+    """Group instances by service. Letter case does not count, and the first spelling names it."""
+    names: dict[str, str] = {}
+    groups: dict[str, list[Row]] = {}
+    for row in rows:
+        name = name_of(row)
+        groups.setdefault(names.setdefault(fold(name), name), []).append(row)
+    return groups
 
 
 def _key(entry: Mapping[str, Any]) -> dict[str, Any]:

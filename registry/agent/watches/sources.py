@@ -22,7 +22,7 @@ from registry.agent.watches.status import Results
 from registry.enums import ReadMode
 from registry.errors import NoPath, NotFound, RegistryError
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.catalog.health import ChecksInState, ServiceChecks, ServiceHealth
+from registry.state.catalog.health import AllHealth, ChecksInState, ServiceChecks, ServiceHealth
 from registry.state.catalog.queries import ListInstances, ListNodes, ListServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
@@ -42,6 +42,7 @@ _QUERIES: Mapping[str, Callable[[WatchDefinition], Query]] = {
     "service": lambda watch: ServiceHealth(
         name=watch.service, tags=watch.tags or None, passing_only=watch.passing_only
     ),
+    "instances": lambda watch: AllHealth(tags=watch.tags or None, passing_only=watch.passing_only),
     "checks": lambda watch: (
         ServiceChecks(name=watch.service)
         if watch.service

@@ -66,15 +66,21 @@ _FIELDS = (
     Flag("key", "Key, for type key.", default=""),
     Flag("prefix", "Prefix, for type keyprefix.", default=""),
     Flag("service", "Service, for types service and checks.", default=""),
-    Flag("tag", "Tag, for type service; repeatable.", repeat=True),
-    Flag("passingonly", "true: only passing instances, for type service.", default=""),
+    Flag("tag", "Tag, for types service and instances; repeatable.", repeat=True),
+    Flag(
+        "passingonly", "true: only passing instances, for types service and instances.", default=""
+    ),
     Flag("state", "State, for type checks; default any.", default=""),
     Flag("name", "Event name, for type event.", default=""),
     Flag("app", "Application, for type appconfig.", default=""),
     Flag(
         "profile", "Profile, or several with commas, for type appconfig; repeatable.", repeat=True
     ),
-    Flag("filter", "Filter expression, for types services, nodes, service and checks.", default=""),
+    Flag(
+        "filter",
+        "Filter expression, for types services, nodes, service, instances and checks.",
+        default="",
+    ),
     switch("stream", "Follow the topics that -topic names."),
     Flag(
         "topic",

@@ -15,6 +15,7 @@ DENIED = [
     ({"type": "services"}, "service:read on all services"),
     ({"type": "nodes"}, "node:read on all nodes"),
     ({"type": "service", "service": "db"}, 'service:read on "db" and node:read on all nodes'),
+    ({"type": "instances"}, "service:read on all services and node:read on all nodes"),
     ({"type": "checks"}, "service:read on all services and node:read on all nodes"),
     ({"type": "event", "name": "deploy"}, 'event:read on "deploy"'),
     ({"type": "event"}, "event:read on all events"),
@@ -33,7 +34,9 @@ async def test_a_missing_permission_is_named_until_it_is_granted(
         )
         for entry, (_, missing) in zip(found, DENIED, strict=True):
             assert f"lacks {missing};" in entry["ReadError"]
-            assert caplog.text.count(f"lacks {missing};") == 1
+            assert caplog.text.count(f"lacks {missing};") == [text for _, text in DENIED].count(
+                missing
+            )
         granted = rules(key=":read p/x:deny", service=":read", node=":read", event=":read")
         policy = (await agent.issue(granted)).policy
         await agent.ok(f"PUT acl/token/{ANONYMOUS}", body={"Policies": [{"ID": policy}]})
