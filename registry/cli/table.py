@@ -139,6 +139,7 @@ COMMANDS = {
     "snapshot restore": ("snapshot", "Replace the state with a snapshot file"),
     "snapshot save": ("snapshot", "Save the state to a file"),
     "status": ("on_call.status", "Show the leader, the servers and what is failing"),
+    "template": ("template.command", "Render templates into files, and keep them current"),
     "timeline": ("on_call.timeline", "Show what changed, when and by whom"),
     "tls ca create": ("tls.create", "Create a certificate authority"),
     "tls cert create": ("tls.create", "Create a certificate for an agent or a client"),

@@ -142,6 +142,14 @@ class Client:
         #: The agent's URL, or the path of its Unix socket.
         self.place = self._connector.place
 
+    def close(self) -> None:
+        """Make all requests raise `AgentUnreachable`, also those that wait in other threads."""
+        self._connector.close()
+
+    @property
+    def is_closed(self) -> bool:
+        return self._connector.is_closed
+
     def get(self, path: str, parameters: Mapping[str, Any] | None = None, **more: Any) -> Response:
         return self.request("GET", path, parameters, **more)
 

@@ -6,7 +6,7 @@ import os
 import socket
 import ssl
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Any, BinaryIO, NamedTuple, override
 from urllib.parse import quote, urlsplit
 
@@ -82,6 +82,15 @@ class Connector:
         self._settings = settings
         self._headers = _fixed_headers(settings)
         _validate_ca_files(settings)
+        self.is_closed = False
+        self._open: set[socket.socket] = set()
+
+    def close(self) -> None:
+        """Make all present and later requests raise `AgentUnreachable`. Any thread may call it."""
+        self.is_closed = True
+        for sock in list(self._open):
+            with suppress(OSError):
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # beneath TLS, which another reads
 
     @contextmanager
     def send(
@@ -93,11 +102,15 @@ class Connector:
         headers: Mapping[str, str] | None = None,
     ) -> Iterator[http.client.HTTPResponse]:
         """Yield the response on a new connection. Raises `AgentUnreachable`, even while reading."""
-        with closing(self._connection(timeout)) as connection:
+        with closing(self._connection(timeout)) as connection, ExitStack() as stack:
             lost_write = ""
             try:
                 all_headers = {**self._headers, **(headers or {})}
                 connection.connect()
+                self._open.add(sock := connection.sock)
+                stack.callback(self._open.discard, sock)
+                if self.is_closed:
+                    raise ConnectionAbortedError("the client is closed")
                 lost_write = target.partition("?")[0] if is_write(method, target) else ""
                 connection.request(method, self._prefix + target, body, all_headers)
                 yield connection.getresponse()

@@ -11,7 +11,7 @@ from tools.docs.blocks import recipe
 pytestmark = pytest.mark.campaign
 
 PACKAGES = {
-    "web-1": ["gunicorn", "nginx-light", "jq", "systemd-resolved"],
+    "web-1": ["gunicorn", "nginx-light", "systemd-resolved"],
     "c": ["dnsmasq"],
 }
 
@@ -93,7 +93,7 @@ def test_systemd_resolved_forwards_only_the_domain(hosts: Installation) -> None:
 
 def test_nginx_gets_the_healthy_instances(hosts: Installation, tokens: dict[str, str]) -> None:
     web = hosts["web-1"]
-    web.follow(recipe("first-handler"))
+    web.write("/etc/shop-upstream.j2", recipe("nginx-template").text)
     web.follow(recipe("first-watch-unit"))
     web.follow(recipe("first-watch").replacing("PROXY_TOKEN", tokens["proxy"]))
     assert "Permission denied" not in web.journal()
@@ -113,7 +113,7 @@ def test_an_instance_cannot_write_to_the_configuration_of_nginx(hosts: Installat
         hosts.admin(f"echo '{instance}' >{name}.json; registry services register {name}.json")
     assert "10.0.0.9" not in hosts["web-1"].wait_for(UPSTREAM, "10.0.0.8:1")
     hosts.admin("registry services deregister hostile.json second.json")
-    hosts["web-1"].wait_for(UPSTREAM, "{ server 10.0.0.4:8000; }")
+    hosts["web-1"].wait_for(f"{UPSTREAM} | xargs", "{ server 10.0.0.4:8000 weight=1; }")
 
 
 def test_a_harmful_release_is_rolled_back_and_a_good_one_is_served(hosts: Installation) -> None:

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.campaign
 PACKAGES = {
     "a": ["rsync"],
     "b": ["rsync"],
-    "c": ["rsync", "nginx-light", "jq"],
+    "c": ["rsync", "nginx-light"],
     "web-1": ["nodejs", "redis-server"],
 }
 
@@ -30,6 +30,7 @@ const {CURRENCY, DB_PASSWORD} = process.env;
 const server = require("http").createServer((_, out) => out.end(`${CURRENCY} ${DB_PASSWORD}`));
 setTimeout(() => server.listen(8000), 1000);
 """
+UPSTREAM = "/etc/nginx/conf.d/shop-upstream.conf"
 GUNICORN = "gunicorn --bind=0.0.0.0:8000 shop:app"
 
 #: Writes a line for each request through nginx, until the file `enough` exists.
@@ -85,7 +86,7 @@ def run_shop(host: Host, token: str) -> None:
 
 
 def wait_for_upstream(hosts: Installation, *instances: Host) -> None:
-    addresses = "sed 's/[^0-9.:]\\+/\\n/g' /etc/nginx/conf.d/shop-upstream.conf | sort | xargs"
+    addresses = f"grep -oE '[0-9.]+:[0-9]+' {UPSTREAM} | sort | xargs"
     expected = " ".join(f"{each.address}:8000" for each in instances)
     hosts["c"].wait_for(f'echo "<$({addresses})>"', f"<{expected}>")
 
@@ -114,7 +115,7 @@ def test_the_application_runs_on_two_hosts(hosts: Installation, tokens: dict[str
     run_shop(hosts["web-1"], tokens["shop"])
     proxy = hosts["c"]
     proxy.write("/etc/nginx/conf.d/no-retries.conf", "proxy_next_upstream off;")
-    proxy.follow(recipe("first-handler"))
+    proxy.write("/etc/shop-upstream.j2", recipe("nginx-template").text)
     proxy.follow(recipe("first-watch-unit"))
     proxy.follow(recipe("first-watch").replacing("PROXY_TOKEN", tokens["proxy"]))
     join(hosts, hosts.add_host("web-2", ["nodejs"]), "web-2")
@@ -140,6 +141,25 @@ def test_a_restart_of_the_unit_fails_no_request(hosts: Installation) -> None:
             hosts[name].run("systemctl restart shop")
             hosts.desk.follow(recipe("first-two"))
             wait_for_upstream(hosts, hosts["web-1"], hosts["web-2"])
+
+
+def test_the_proxy_outlasts_all_servers_and_its_token(hosts: Installation, tokens) -> None:
+    proxy = hosts["c"]
+    before = proxy.run(f"cat {UPSTREAM}")
+    with load(hosts):
+        for server in hosts.servers:
+            server.run("systemctl stop registry")
+        proxy.wait_for("journalctl -u shop-upstream", "the files stay as they are")
+        for server in hosts.servers:
+            server.run("systemctl start registry")
+        proxy.wait_for("journalctl -u shop-upstream", "following changes again")
+        hosts.wait_until_green()
+        read = f"registry acl token read -self -format=json -token={tokens['proxy']}"
+        hosts.admin(f"registry acl token delete -id={json.loads(hosts.admin(read))['AccessorID']}")
+        proxy.wait_for("journalctl -u shop-upstream", "ACL not found")
+    assert proxy.run(f"cat {UPSTREAM}") == before
+    create = "registry acl token create -templated-policy=builtin/dns"
+    hosts.admin(f"{create} -secret={tokens['proxy']}")
 
 
 def test_a_check_gets_the_rotated_password(hosts: Installation) -> None:

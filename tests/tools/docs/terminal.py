@@ -53,6 +53,7 @@ FOLLOWED = {
             "services.md",
             "discovery.md",
             "keys.md",
+            "templates.md",
             "differences.md",
             "config-server.md",
             "rollouts.md",

@@ -235,6 +235,10 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "snapshot restore": ("allow-low-disk allow-missing-keys", SERVER_FLAGS),
     "snapshot save": ("append-filename consul-version", SERVER_FLAGS),
     "status": ("all format", CLIENT_FLAGS),
+    "template": (
+        "check command-timeout datacenter dry-run mode once reload settle",
+        CLIENT_FLAGS,
+    ),
     "timeline": ("follow format kind limit node prefix service since until", SERVER_FLAGS),
     "tls ca create": ("additional-name-constraint cluster-id common-name days domain "
                       "name-constraint", set()),

@@ -1,0 +1,48 @@
+"""Chooses the topics of one stream for any number of queries, and finds the queries of an event."""
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from registry.cli.template.queries import Query
+from registry.values.catalog import SERVERS_SERVICE_ID, fold
+from registry.values.sizes import limits
+
+#: With more services, the stream follows all. It then need not start again for each new service.
+_NAMED_SERVICES_MAX: Final = 100
+#: A stream needs a topic. Any topic tells of outages and of new permissions.
+_ANY_TOPIC: Final = f"service:{SERVERS_SERVICE_ID}"
+
+
+def is_streamed(query: Query) -> bool:
+    """The stream has no configurations, and its lists of services and nodes include all checks."""
+    return query.kind in ("service", "key", "prefix") and not query.reads_configuration
+
+
+def topics_for(queries: Iterable[Query]) -> list[str]:
+    streamed = list(filter(is_streamed, queries))
+    services = {f"service:{query.name}" for query in streamed if query.kind == "service"}
+    if len(services) > _NAMED_SERVICES_MAX:
+        services = {"instances"}
+    keys = _key_topics([query for query in streamed if query.kind != "service"])
+    return sorted(services | keys) or [_ANY_TOPIC]
+
+
+def _key_topics(queries: Collection[Query]) -> set[str]:
+    """Return a topic for each key and prefix. If they are too many, follow their directories."""
+    topics = {f"{'key' if query.kind == 'key' else 'names'}:{query.name}" for query in queries}
+    directories = {tuple(query.name.split("/")[:-1]) for query in queries}
+    depth = max(map(len, directories), default=0)
+    while len(topics) >= limits.TOPICS.maximum:
+        topics = {"names:" + "/".join((*parts[:depth], "")) for parts in directories}
+        depth -= 1
+    return topics
+
+
+def queries_of(topic: str, item: str) -> Iterator[Query]:
+    """Yield each query whose result may contain this item of a topic."""
+    if topic.startswith(("service:", "instances")):
+        yield Query("service", fold(item))
+        return
+    yield Query("key", item)
+    for length in range(len(item) + 1):
+        yield Query("prefix", item[:length])
