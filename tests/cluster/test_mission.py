@@ -55,3 +55,12 @@ def test_a_key_wakes_a_blocking_read_and_a_watch(cluster: AgentCluster, tmp_path
 def test_an_installed_plugin_reads_a_service_in_yaml(cluster: AgentCluster) -> None:
     cluster.clients[0].write_config("cache.yaml", "service: {name: cache, port: 6379}")
     wait_until(lambda: passing_ports(cluster.servers[0], "cache") == [6379], "the service")
+
+
+def test_a_program_fetches_its_configuration(cluster: AgentCluster, tmp_path: Path) -> None:
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop" / "default.yaml").write_text("db: {host: localhost, pool: 5}")
+    (tmp_path / "shop" / "prod.yaml").write_text("db: {host: db.service.consul}")
+    cluster.servers[0].run("release", "apply", "-m=first", "-repository=shop", str(tmp_path))
+    response = cluster.clients[0].client.get("/v1/appconfig/shop", {"profile": "prod"})
+    assert response.json() == {"db": {"host": "db.service.consul", "pool": 5}}

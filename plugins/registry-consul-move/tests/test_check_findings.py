@@ -40,7 +40,7 @@ SINGLE_SERVER = SourceSurvey(
 
 
 def reporting(**lists: Any) -> dict[str, Any]:
-    return {"trial": replace(DRY_RUN, report=ConsulReport(**lists))}
+    return {"dry_run": replace(DRY_RUN, report=ConsulReport(**lists))}
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -287,7 +288,7 @@ async def test_files_applied_by_hand_stay_until_the_next_commit(
 
 
 @pytest.mark.parametrize("flags", [[], ["-app=web"]])
-async def test_a_stale_clone_overtakes_a_running_commit(
+async def test_a_stale_clone_overtakes_a_running_commit_only_by_force(
     host: GitHost, capsys: pytest.CaptureFixture[str], flags: list[str]
 ) -> None:
     async with agent_with_release(host) as agent:
@@ -295,7 +296,9 @@ async def test_a_stale_clone_overtakes_a_running_commit(
         head = host.push({WEB: "pool: 2"})
         await news(agent, "is running")
         host.git("checkout", "HEAD~")
-        assert await agent.run_command(ROOT, "release apply", str(host.clone), "-m=x", *flags) == 0
+        apply = partial(agent.run_command, ROOT, "release apply", str(host.clone), "-m=x", *flags)
+        assert await apply() == 4
+        assert await apply("-force") == 0
         assert capsys.readouterr().out.endswith("The unfinished release was replaced\n")
         assert await waited(agent, head) == 4
         await news(agent, "applied by hand")

@@ -17,8 +17,8 @@ import pytest
 
 LIST = "tests/long_tests.txt"
 
-#: Tests of at least this many seconds are long. They are 7 % of the tests, and 74 % of the time.
-LONG_S = 0.3
+#: Tests of at least this many seconds are long. They take nearly all of the time.
+LONG_S = 0.1
 
 _HEADER = "# `make test` leaves these tests out. `make test LONG=record` writes this file.\n"
 

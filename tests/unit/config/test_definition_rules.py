@@ -241,7 +241,7 @@ def test_times_are_raised_to_the_minimum() -> None:
         pytest.param(service(tags=("v1",)), 0, id="good"),
         pytest.param(service(name="a_b"), 1, id="name"),
         pytest.param(service(name="a" * 64), 1, id="long name"),
-        pytest.param(service(tags=("ü", "a.b", "a..b")), 2, id="tags"),
+        pytest.param(service(tags=("ü", "a.b", "a..b")), 0, id="tags, which are not only for DNS"),
         pytest.param(service(name="a.b"), 1, id="a name that a tag can take"),
     ],
 )

@@ -1111,12 +1111,12 @@ async def test_floods_of_frames_take_turns_and_lose_nothing(
     assert max(calls) < 75_000
 
 
-async def test_a_verified_server_does_not_wait_for_a_turn(handlers: Handlers) -> None:
+async def test_a_verified_server_does_not_wait_for_a_time_slice(handlers: Handlers) -> None:
     async def identify(hello: Hello, host: str) -> str:
         return ""
 
     server, address = make_server(handlers, identify=identify)
     async with running(server):
         peer = await dial(address, Hello("dc1", "peer", "id-1", nonce="raft"))
-        with closing(peer), patch.object(server, "turns", Mock()):  # no turn ever comes
+        with closing(peer), patch.object(server, "input_slices", Mock()):  # no slice ever comes
             assert await asyncio.wait_for(peer.call("echo", b"a"), 30) == b"peer:a"

@@ -36,7 +36,7 @@ STABLE = re.compile(
 
 #: Uses that cannot change a result, each with its reason.
 HARMLESS = {
-    "errors:closest_name casefold": "only suggests a name in the error of a query",
+    "spelling:closest_name casefold": "only suggests a name in the error of a query",
     "state.catalog.queries:FindAddress._owners lower": "of bytes",
     "values.catalog:ip_of socket.AF_INET": "only for the topic `names`, which has no row",
     "values.catalog:ip_of socket.AF_INET6": "the same",
