@@ -19,21 +19,24 @@ from typing import Any, override
 
 from registry.cli.command import fails_as
 from registry.client import ApiError, Client, Response, key_path
+from registry.client_rules.locks import (
+    DEFAULT_TTL_S,
+    KEY_NAME,
+    LOCK_FLAGS,
+    SEMAPHORE_FLAGS,
+    LockTimes,
+)
 from registry.errors import RegistryError, Rejected, Unavailable
 from registry.programs.guardian import now
-from registry.values.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 
 #: The longest wait of one blocking read.
 WAIT_SECONDS = 15.0
-#: Pause if the lock is free but cannot be acquired: its lock delay is running.
-DELAY_SECONDS = 1.0
 #: Added to the wait of a blocking read to get the request's timeout.
 SLACK_SECONDS = 10.0
+#: The timeout for destroying a session, which otherwise expires.
+DESTROY_SECONDS = 5.0
 
-SESSION_TTL_SECONDS = 15
-#: Time between session renewals while waiting for the lock, and while holding it. A holder renews
-#: often, so that the remaining TTL can outlast a leader election.
-RENEW_SECONDS, RENEW_HELD_SECONDS = 5.0, 1.0
+TIMES = LockTimes(DEFAULT_TTL_S)
 
 
 class SessionEnded(Unavailable):
@@ -62,11 +65,11 @@ class Lease:
 
     def create_session(self) -> None:
         """Create the first session, or replace one that has ended. Raises `RegistryError`."""
-        body = {**self._fields, "TTL": f"{SESSION_TTL_SECONDS}s"}
+        body = {**self._fields, "TTL": f"{TIMES.ttl_s:g}s"}
         sent_at = now()
         created = self._client.put("/v1/session/create", json_body=body).json()
         with self._changed:
-            self.session_id, self.valid_until = created["ID"], sent_at + SESSION_TTL_SECONDS
+            self.session_id, self.valid_until = created["ID"], sent_at + TIMES.ttl_s
 
     def follow(self, on_renewal: Callable[[float], None]) -> None:
         """Switch to frequent renewals.
@@ -82,10 +85,10 @@ class Lease:
         """Renew the session once. Raises `SessionEnded` or another `RegistryError`."""
         sent_at = now()
         path = f"/v1/session/renew/{self.session_id}"
-        if self._client.put(path, accept=(200, 404), timeout=SESSION_TTL_SECONDS).status == 404:
+        if self._client.put(path, accept=(200, 404), timeout=TIMES.ttl_s).status == 404:
             raise SessionEnded
         with self._changed:
-            self.valid_until = max(self.valid_until, sent_at + SESSION_TTL_SECONDS)
+            self.valid_until = max(self.valid_until, sent_at + TIMES.ttl_s)
             if self._on_renewal:
                 self._on_renewal(self.valid_until)
 
@@ -101,7 +104,7 @@ class Lease:
         with self._changed:
             while not self._is_over:
                 if not self._changed.wait(
-                    RENEW_HELD_SECONDS if self._on_renewal else RENEW_SECONDS
+                    TIMES.holder_renewal_s if self._on_renewal else TIMES.waiter_renewal_s
                 ):
                     threading.Thread(target=self._try_to_renew, daemon=True).start()
 
@@ -111,7 +114,7 @@ class Lease:
             self._is_over = True
             self._changed.notify()
         with suppress(RegistryError):
-            self._client.put(f"/v1/session/destroy/{self.session_id}", timeout=RENEW_SECONDS)
+            self._client.put(f"/v1/session/destroy/{self.session_id}", timeout=DESTROY_SECONDS)
 
 
 @contextmanager
@@ -136,7 +139,7 @@ class Holder(ABC):
     def __init__(self, client: Client, prefix: str, session_id: str) -> None:
         self._client = client
         self._session_id = session_id
-        self.key = _below(prefix, ".lock")
+        self.key = _below(prefix, KEY_NAME)
 
     @abstractmethod
     def acquire(self, timeout_s: float | None) -> bool:
@@ -229,7 +232,7 @@ class LockHolder(Holder):
                 # delay, there is no holder to wait for.
                 entry, index = self._entry()
                 if not entry.get("Session"):
-                    time.sleep(min(DELAY_SECONDS, deadline.left()))
+                    time.sleep(min(TIMES.delay_retry_s, deadline.left()))
                     index = 0
             if not deadline.left():
                 return False
@@ -290,8 +293,8 @@ class SemaphoreHolder(Holder):
                 if self._write_holders(entry, [*holders, self._session_id]):
                     return True
                 index = 0  # another client was faster: read again
-            elif not alive.issuperset(holders):  # poll, since the end of a lock delay wakes no read
-                time.sleep(min(DELAY_SECONDS, deadline.left()))
+            elif not alive.issuperset(holders):  # a dead holder's lock delay is running
+                time.sleep(min(TIMES.delay_retry_s, deadline.left()))
                 index = 0
             if not deadline.left():
                 return False

@@ -12,9 +12,9 @@ from browser.access.users import MASTER, client_of, create_token, open_as, press
 from browser.test_applications import apply, release, report, start_instances
 from browser.test_pages import PAGES
 from registry.client import ApiError
+from registry.client_rules.locks import SEMAPHORE_FLAGS
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
-from registry.values.locks import SEMAPHORE_FLAGS
 from support.agents.services import register
 from support.inputs import shop
 

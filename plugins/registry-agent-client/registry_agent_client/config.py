@@ -9,6 +9,8 @@ from weakref import WeakSet
 import httpx
 
 from . import threads
+from .client_rules.release_headers import ReleaseHeaders
+from .client_rules.reports import READ_IS_NO_REPORT, REPEAT_S, is_instance_known
 from .connection import Connection, Freshness, Outage, Parameters, Watch, path_of, status_error
 from .conversion import convert, name_of, validate_type
 from .errors import ConfigRejected, Refused, RegistryError, Unavailable
@@ -18,10 +20,6 @@ from .timing import pause
 
 #: The status for a configuration that cannot be merged, or written as JSON.
 _BROKEN = 422
-
-#: How often an instance reports its release again. Restoring a snapshot or removing the node
-#: deletes the previous report without notice.
-REPEAT_S = 60.0
 
 #: How long a failing program keeps trying to report its failure.
 LAST_REPORT_S = 5.0
@@ -118,20 +116,31 @@ class Source[T]:
         self._warnings: set[str] = set()
 
     def parameters(self, instance: str) -> Parameters:
-        parameters = {"profile": ",".join(self.wanted.profiles) or None}
-        # Keep the agent from inferring our release from this read: `report` sends it explicitly.
-        return parameters | {"instance": instance or None, "report": "false"}
+        profile = ",".join(self.wanted.profiles)
+        return {"profile": profile or None, "instance": instance or None, **READ_IS_NO_REPORT}
 
     def watch(self, instance: str) -> Watch:
         parameters = self.parameters(instance)
         return Watch(self.connection, self.path, parameters, [_BROKEN], self.freshness)
 
     def read(self, response: httpx.Response) -> Document:
-        """Return the document in a response, and log each warning of the agent once."""
-        if (text := response.headers.get("x-registry-warning")) and text not in self._warnings:
-            self._warnings.add(text)
-            logger.warning("the configuration of %s: %s", self.wanted.app, text)
-        return _document_of(response)
+        """Return the document in a response, and log each warning of the agent once.
+
+        Raises `ConfigRejected` if the agent calls the configuration broken.
+        """
+        headers = ReleaseHeaders.parse(response.headers)
+        if headers.warning and headers.warning not in self._warnings:
+            self._warnings.add(headers.warning)
+            logger.warning("the configuration of %s: %s", self.wanted.app, headers.warning)
+        if response.status_code == _BROKEN:
+            raise ConfigRejected(str(status_error(response)))
+        return Document(
+            response.content,
+            headers.release,
+            headers.is_canary,
+            headers.digest,
+            headers.has_secrets,
+        )
 
     def accept(self, document: Document) -> T:
         """Convert a document to the application's type, and save it if that succeeds.
@@ -153,8 +162,7 @@ class Source[T]:
 
     def save(self, document: Document) -> None:
         """Save a valid document as the last good configuration. Blocks."""
-        # Never save a canary release: it may be rolled back while we are down.
-        if self._last_good and not document.is_canary:
+        if self._last_good:
             self._last_good.save(document)
 
     def stored(self) -> tuple[Document, T] | None:
@@ -178,7 +186,7 @@ class Source[T]:
             body |= {"Setting": status.setting} if status.setting else {}
             body |= {"Rejected": status.rejected} if status.rejected else {}
             response = await self.connection.send("PUT", f"{self.path}/running", body=body)
-            return "x-registry-waiting" not in response.headers
+            return is_instance_known(response.headers)
         return True
 
 
@@ -188,23 +196,6 @@ def copy_identity[T](wanted: Wanted, into: type[T]) -> list[str]:
     It omits the instance's id, which changes when a container is replaced.
     """
     return [",".join(wanted.profiles), name_of(into)]
-
-
-def _release_of(response: httpx.Response) -> int | None:
-    release = response.headers.get("x-registry-release", "")
-    return int(release) if release.isdecimal() else None
-
-
-def _document_of(response: httpx.Response) -> Document:
-    """Return the document in a response. Raises `ConfigRejected` if the agent calls it broken."""
-    if response.status_code == _BROKEN:
-        raise ConfigRejected(str(status_error(response)))
-    number = _release_of(response)
-    digest = response.headers.get("x-registry-digest", "")
-    is_canary = "x-registry-canary" in response.headers
-    return Document(
-        response.content, number, is_canary, digest, "x-registry-secrets" in response.headers
-    )
 
 
 async def start_following[T](
@@ -349,7 +340,8 @@ class Follower[T]:
             offered = None
             response = None
             try:
-                offered = _release_of(response := await watch.next())
+                response = await watch.next()
+                offered = ReleaseHeaders.parse(response.headers).release
                 await self._take(self._source.read(response))
             except RegistryError as error:
                 problem = error
@@ -389,7 +381,6 @@ class Follower[T]:
                         await self._reportable.replaced()
                 if reported and self._reportable.value is reported:
                     with suppress(RegistryError):
-                        # Only a repetition warns, because the instance may register after a read.
                         if not await self._send(instance, reported) and not has_warned:
                             has_warned = True
                             logger.warning(

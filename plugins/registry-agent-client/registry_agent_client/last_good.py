@@ -4,7 +4,6 @@ import hashlib
 import mmap
 import os
 import struct
-import sys
 import tempfile
 import zlib
 from functools import partial
@@ -14,6 +13,14 @@ from urllib.parse import quote
 
 import msgspec
 
+from .client_rules.saved_copies import (
+    FromOtherAgent,
+    Saving,
+    decode_copy,
+    encode_copy,
+    saving_for,
+    validate_owner,
+)
 from .tasks import logger
 
 #: Whether to save a configuration. True saves it unless it has secrets; "secrets" also then.
@@ -33,10 +40,6 @@ class Document(msgspec.Struct, frozen=True):
     is_canary: bool = False
     digest: str = ""
     has_secrets: bool = False
-
-
-class _Saved(Document, frozen=True):
-    agent: str = ""  # the address that the document came from; a copy of version 0.14 has none
 
 
 class SharedDocument:
@@ -66,8 +69,8 @@ class LastGood:
     """The cache file of one configuration. Its methods block, and log errors instead of raising.
 
     `directory` may be None for the default. The file name is derived from `app` and `identity`,
-    which holds the profiles and the name of the target type. A copy counts only for the address
-    `agent`, unless `any_agent` is set, because another agent may belong to another cluster.
+    which holds the profiles and the name of the target type. `client_rules.saved_copies` has the
+    rules for `agent`, `any_agent` and `keeps_secrets`.
     """
 
     def __init__(
@@ -88,32 +91,30 @@ class LastGood:
 
     def load(self) -> Document | None:
         try:
-            with self._path().open("rb") as file:
-                facts = os.fstat(file.fileno())
-                if sys.platform != "win32" and (
-                    facts.st_uid != os.geteuid() or facts.st_mode & 0o022
-                ):
-                    raise PermissionError(f"another user may have written {file.name}")
+            with (path := self._path()).open("rb") as file:
+                validate_owner(path, os.fstat(file.fileno()))
                 content = file.read()
-            agent = msgspec.json.decode(content, type=_Saved).agent
+            return decode_copy(content, Document, self._agent, any_agent=self._any_agent)
         except FileNotFoundError:
-            return None
+            pass
         except (OSError, RuntimeError, msgspec.DecodeError) as error:
             logger.warning("cannot use the configuration on disk: %s", error)
-            return None
-        if agent not in ("", self._agent) and not self._any_agent:
+        except FromOtherAgent as other:
             text = "the configuration on disk is from %s; only cache_any_agent=True would use it"
-            logger.warning(text, agent)
-            return None
-        return msgspec.json.decode(content, type=Document)
+            logger.warning(text, other.address)
+        return None
 
     def save(self, document: Document) -> None:
+        saving = saving_for(
+            is_canary=document.is_canary,
+            has_secrets=document.has_secrets,
+            keeps_secrets=self._keeps_secrets,
+        )
         try:
-            if document.has_secrets and not self._keeps_secrets:
+            if saving is Saving.DELETE:
                 self._leave_out()
-            else:
-                saved = _Saved(**msgspec.structs.asdict(document), agent=self._agent)
-                _replace(self._path(), msgspec.json.encode(saved))
+            elif saving is Saving.REPLACE:
+                _replace(self._path(), encode_copy(document, self._agent))
         except (OSError, RuntimeError) as error:
             logger.warning("cannot save the configuration; set REGISTRY_CACHE_DIR: %s", error)
 
@@ -121,7 +122,7 @@ class LastGood:
         if not self._has_told:
             self._has_told = True
             logger.warning('the configuration has secrets, so only on_disk="secrets" would save it')
-        self._path().unlink(missing_ok=True)  # the older copy is now outdated
+        self._path().unlink(missing_ok=True)
 
 
 def cache_path(directory: Path | None, name: str, identity: object, suffix: str) -> Path:

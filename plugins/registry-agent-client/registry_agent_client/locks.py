@@ -1,13 +1,6 @@
 """A lock in the key-value store, in the format of `registry lock` and `consul lock`.
 
-A holder that is cut off cannot learn that it has lost the lock, so it has a deadline. The servers
-count the TTL of its session from a moment after it has sent a renewal. With the default TTL:
-
-    last good renewal is sent      the lock counts as lost      the session may expire
-    0 s                            11 s                         15 s
-
-The session ends earlier if its node leaves or fails, or if an operator ends it. Then the lock delay
-of one TTL keeps the next holder waiting until that deadline has passed.
+The lock is treated as lost at the deadline that `client_rules.locks` explains.
 """
 
 import asyncio
@@ -19,6 +12,7 @@ from functools import partial
 
 import msgspec
 
+from .client_rules.locks import DEFAULT_TTL_S, KEY_NAME, LOCK_FLAGS, LockTimes
 from .connection import (
     CLEANUP_S,
     Connection,
@@ -34,17 +28,9 @@ from .keys import KV, Entry, entry_of
 from .tasks import Tasks, Turns, logger
 from .timing import Duration, api_duration, now, pause, seconds
 
-#: Marks a key as a lock, for all of Consul's clients.
-LOCK_FLAGS = 3304740253564472344
-
-DEFAULT_TTL = "15s"
+DEFAULT_TTL = f"{DEFAULT_TTL_S}s"
 #: The longest lock delay that servers apply.
 TTL_MAX_S = 60
-#: After a renewal, the lock counts as held for this fraction of the TTL. The remainder gives the
-#: application time to stop before the session can expire.
-SAFE_PART = 11 / 15
-#: Renew often, so that most of the TTL is still left when the servers start a leader election.
-RENEWALS_PER_TTL = 15
 
 _CONSISTENT = {"consistent": ""}
 
@@ -59,13 +45,13 @@ class _Session:
     def __init__(self, connection: Connection, name: str, ttl_s: float) -> None:
         self._connection = connection
         self._name = name
-        self.ttl_s = ttl_s
+        self.times = LockTimes(ttl_s)
         self.id = ""
         self.safe_until = -math.inf
 
     async def create(self) -> None:
-        ttl = api_duration(self.ttl_s)
-        fields = {"Name": self._name, "TTL": ttl, "LockDelay": ttl}
+        ttl, delay = api_duration(self.times.ttl_s), api_duration(self.times.lock_delay_s)
+        fields = {"Name": self._name, "TTL": ttl, "LockDelay": delay}
         created = await self._connection.send("PUT", "/v1/session/create", body=fields)
         self.id, self.safe_until = decode(created, _Created).id, -math.inf
 
@@ -73,9 +59,9 @@ class _Session:
         """Renew once. Returns False if the session has ended."""
         sent_at = now()
         path = f"/v1/session/renew/{self.id}"
-        answer = await self._connection.send("PUT", path, accept=[404], timeout_s=self.ttl_s)
+        answer = await self._connection.send("PUT", path, accept=[404], timeout_s=self.times.ttl_s)
         if answer.is_success:
-            self.safe_until = max(self.safe_until, sent_at + self.ttl_s * SAFE_PART)
+            self.safe_until = max(self.safe_until, sent_at + self.times.safe_s)
         return answer.is_success
 
 
@@ -118,7 +104,7 @@ class Contender:
         self._connection = connection
         self._name = name
         self._on_lost = on_lost
-        self._path = path_of(KV, f"{name.strip('/')}/.lock")
+        self._path = path_of(KV, f"{name.strip('/')}/{KEY_NAME}")
         self._turn = turns.of(self._path)
         self._session = _Session(connection, f"Lock at '{name}'", seconds(ttl))
         self._fence = 0
@@ -193,9 +179,9 @@ class Contender:
         if (left_s := deadline - now()) <= 0:
             raise self._timeout()
         if entry and entry.session:
-            await self._read(index, min(session.ttl_s / 3, left_s))
-        else:  # the lock delay is in effect, and its end wakes no blocking read, so poll
-            await asyncio.sleep(min(session.ttl_s / RENEWALS_PER_TTL, left_s))
+            await self._read(index, min(session.times.waiter_renewal_s, left_s))
+        else:  # the lock delay is in effect
+            await asyncio.sleep(min(session.times.delay_retry_s, left_s))
         return False
 
     async def _read(self, index: int = 0, wait_s: float = 0) -> tuple[Entry | None, int]:
@@ -222,7 +208,7 @@ class Contender:
             try:
                 group.create_task(self._watch_key())
                 while not self._why_lost():
-                    interval_s = session.ttl_s / RENEWALS_PER_TTL
+                    interval_s = session.times.holder_renewal_s
                     await asyncio.sleep(min(interval_s, session.safe_until - now()))
                     # Renew in a separate task, so that a request stuck at a lost leader does not
                     # delay the next renewal.

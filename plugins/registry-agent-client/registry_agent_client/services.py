@@ -15,6 +15,7 @@ from typing import TypedDict
 import msgspec
 
 from . import gunicorn_server, ports, threads
+from .client_rules.registrations import is_self_registered, registration_notes
 from .connection import ANSWER_S, CLEANUP_S, Connection, Outage, decode, path_of
 from .environment import url_host
 from .errors import Refused, RegistryError, Unavailable
@@ -39,7 +40,6 @@ WRITE_S_MIN = 1.0
 #: How often the agent requests `Service.health`.
 HEALTH_INTERVAL_S = 5.0
 
-_NOTES_PREFIX = "Registration "
 _PATH_OR_URL = re.compile(r"(/|https?://[^/\s])\S*")
 
 
@@ -288,7 +288,7 @@ class Registration:
         if "x-registry-from-file" in response.headers:
             return True
         if check := await self._registered_check(f"service:{known.id}"):
-            return not check.notes.startswith(_NOTES_PREFIX)
+            return not is_self_registered(check.notes)
         is_like_ours = known == _Listed(ours.id, ours.name, ours.address, ours.port)
         return response.is_success and not (self._has_registered and is_like_ours)
 
@@ -408,7 +408,7 @@ class Registration:
     @property
     def _notes(self) -> str:
         """Return the check's notes, which identify our registration if the id is reused."""
-        return _NOTES_PREFIX + self._worker.group
+        return registration_notes(self._worker.group)
 
     async def _registered_notes(self) -> str | None:
         """Return the notes of the check at the agent, or None if it has no such check."""
@@ -439,7 +439,7 @@ class Registration:
     async def _is_own(self) -> bool:
         """Whether the registration is still ours, and no other process has taken over the id."""
         notes = await self._registered_notes() or ""
-        return notes == self._notes if notes.startswith(_NOTES_PREFIX) else self._has_registered
+        return notes == self._notes if is_self_registered(notes) else self._has_registered
 
     async def _remove(self) -> None:
         """Remove the service, or only our checks if another has replaced the service meanwhile."""

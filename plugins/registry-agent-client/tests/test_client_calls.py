@@ -357,7 +357,7 @@ async def test_a_lock_is_given_up_11_s_after_the_last_renewal(
     clock = [0.0]
     held = []
     monkeypatch.setattr(locks, "now", lambda: clock[0])
-    monkeypatch.setattr(locks, "RENEWALS_PER_TTL", 1000)
+    monkeypatch.setattr("registry_agent_client.client_rules.locks.RENEWALS_PER_TTL", 1000)
 
     async def hold() -> None:
         async with registry.lock(name) as lock:
@@ -376,7 +376,7 @@ async def test_renewals_move_the_deadline(
 ) -> None:
     clock = [0.0]
     monkeypatch.setattr(locks, "now", lambda: clock[0])
-    monkeypatch.setattr(locks, "RENEWALS_PER_TTL", 3000)
+    monkeypatch.setattr("registry_agent_client.client_rules.locks.RENEWALS_PER_TTL", 3000)
 
     def is_held_at(time: float) -> bool:
         before, clock[0] = clock[0], time

@@ -15,16 +15,13 @@ from registry.cli.appconfig.source import RESPONSE_S, is_outage
 from registry.cli.appconfig.supervisor import Changed
 from registry.cli.command import without_unset
 from registry.client import Client, key_path
+from registry.client_rules.registrations import is_self_registered, registration_notes
+from registry.client_rules.reports import REPEAT_S, is_instance_known
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
 from registry.values.catalog import CRITICAL, FROM_FILE_HEADER, PASSING, RESTART_PREFIX, fold
 from registry.values.text.durations import SECOND
 
-#: How often a report is repeated, since a restore or the removal of the node silently drops it.
-REPEAT_S = 60.0
-#: The check's notes are this prefix and a random id. They tell our registration from that of
-#: another process with the same service id.
-NOTES_PREFIX = "Registration "
 #: The time limit for a lookup that the start of the program waits for.
 _LOOKUP_S = 5.0
 #: A heartbeat expires after two intervals and this time.
@@ -65,7 +62,7 @@ class Registration:
     interval_ns: int
     #: The address that clients get if `address` is empty. The first registration tells it.
     node_address: str = "localhost"
-    notes: str = field(default_factory=lambda: NOTES_PREFIX + uuid.uuid4().hex)
+    notes: str = field(default_factory=lambda: registration_notes(uuid.uuid4().hex))
 
     @property
     def has_heartbeat(self) -> bool:
@@ -208,7 +205,7 @@ class Instance:
         body = without_unset(fields) | {"Follows": follows, "Applied": is_applied}
         path = f"{key_path('/v1/appconfig', self.app)}/running"
         response = self.client.put(path, json_body=body, timeout=RESPONSE_S)
-        return "x-registry-waiting" not in response.headers
+        return is_instance_known(response.headers)
 
     def _keep_registered(self) -> bool:
         """Register the instance if that is due, and return whether it is ours. Needs the mutex."""
@@ -258,7 +255,7 @@ class Instance:
         is_filed = FROM_FILE_HEADER.lower() in found.headers
         notes = _notes_of(self.checks(), found.json()["ID"])
         was_yielding = self._has_yielded
-        self._has_yielded = is_filed or not notes.startswith(NOTES_PREFIX)
+        self._has_yielded = is_filed or not is_self_registered(notes)
         if not self._has_yielded:
             return _Owner.WE if notes == self.service.notes else _Owner.PEER
         if not was_yielding:
@@ -278,7 +275,7 @@ def id_registered_for(client: Client, service: Registration) -> str:
         ids = [it["ID"] for it in known if (it["Service"], it["Address"], it["Port"]) == wanted]
         if len(ids) == 1 and service.port:
             checks = client.get("/v1/agent/checks", timeout=_LOOKUP_S).json()
-            return "" if _notes_of(checks, ids[0]).startswith(NOTES_PREFIX) else ids[0]
+            return "" if is_self_registered(_notes_of(checks, ids[0])) else ids[0]
     return ""
 
 
@@ -352,7 +349,6 @@ class Reporter:
                 report = self._report
             repeat_s = REPEAT_S
             try:
-                # Wait for a repetition, because a program that registers itself needs a moment.
                 if not self._send(report) and is_repeated and said != _UNKNOWN_INSTANCE:
                     said = _UNKNOWN_INSTANCE
                     self._say(said)

@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,18 +10,21 @@ import msgspec
 
 from registry.cli.appconfig.files import changed_files, replace_files
 from registry.cli.appconfig.source import Result
-
-
-class _Saved(Result, frozen=True):
-    agent: str = ""  # the address that the result came from; a copy of version 0.14 has none
+from registry.client_rules.saved_copies import (
+    FromOtherAgent,
+    Saving,
+    decode_copy,
+    encode_copy,
+    saving_for,
+    validate_owner,
+)
 
 
 class LastGood:
     """A cache file with the last configuration that was applied. Errors are only printed.
 
-    The file is named after a hash of `identity`: the application, its profiles and so on. A copy
-    counts only for the address `agent`, unless `any_agent` is set, because another agent may belong
-    to another cluster.
+    The file is named after a hash of `identity`: the application, its profiles and so on.
+    `registry.client_rules.saved_copies` has the rules for `agent`, `any_agent` and `keeps_secrets`.
     """
 
     def __init__(
@@ -46,32 +48,29 @@ class LastGood:
         with self._path("read") as path:
             if path.exists():
                 with path.open("rb") as file:
-                    facts = os.fstat(file.fileno())
-                    if sys.platform != "win32" and (
-                        facts.st_uid != os.geteuid() or facts.st_mode & 0o022
-                    ):
-                        raise PermissionError(f"another user may have written {path}")
+                    validate_owner(path, os.fstat(file.fileno()))
                     content = file.read()
-                agent = msgspec.json.decode(content, type=_Saved).agent
-                if self._any_agent or agent in ("", self._agent):
-                    return msgspec.json.decode(content, type=Result)
-                self._say(f"the saved copy is from {agent}, so only -cache-any-agent would use it")
+                try:
+                    return decode_copy(content, Result, self._agent, any_agent=self._any_agent)
+                except FromOtherAgent as other:
+                    origin = f"the saved copy is from {other.address}"
+                    self._say(f"{origin}, so only -cache-any-agent would use it")
         return None
 
     def save(self, result: Result) -> None:
-        # Do not cache a release under trial: it may be rolled back while the sidecar is not
-        # running.
-        if result.is_canary:
-            return
-        if result.has_secrets and not self._keeps_secrets:
+        saving = saving_for(
+            is_canary=result.is_canary,
+            has_secrets=result.has_secrets,
+            keeps_secrets=self._keeps_secrets,
+        )
+        if saving is Saving.DELETE:
             self._say("the configuration has secrets, so only -cache=secrets would keep a copy")
-            self.delete()  # the older cached result is now outdated
-            return
-        with self._path("save") as path:
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            saved = _Saved(**msgspec.structs.asdict(result), agent=self._agent)
-            changed = changed_files({path: msgspec.json.encode(saved)}, 0o600)
-            replace_files(changed, 0o600, keeps_owner=False)
+            self.delete()
+        elif saving is Saving.REPLACE:
+            with self._path("save") as path:
+                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                changed = changed_files({path: encode_copy(result, self._agent)}, 0o600)
+                replace_files(changed, 0o600, keeps_owner=False)
 
     def delete(self) -> None:
         with self._path("delete") as path:

@@ -5,7 +5,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from registry.client import ApiError, Client, Response, key_path
+from registry.client import ApiError, Client, key_path
+from registry.client_rules.release_headers import ReleaseHeaders
+from registry.client_rules.reports import READ_IS_NO_REPORT
 from registry.errors import RegistryError
 
 #: The time allowed for a response, in addition to the wait of a blocking read.
@@ -68,9 +70,9 @@ class Source:
         """
         try:
             for _ in range(_ROUNDS_MAX):
-                found = [self._read(at, 0 if at else wait_s) for at in range(len(self._parts))]
-                if len(set(map(_release_of, found))) == 1:
-                    return self._result(found)
+                served = [self._read(at, 0 if at else wait_s) for at in range(len(self._parts))]
+                if len({headers.release or 0 for headers in served}) == 1:
+                    return self._result(served)
                 wait_s = 0
             raise ApiError(503, "releases come faster than their files can be read")
         except RegistryError as error:
@@ -82,7 +84,7 @@ class Source:
     def can_wait(self) -> bool:
         return self._index > 0
 
-    def _read(self, at: int, wait_s: float) -> Response:
+    def _read(self, at: int, wait_s: float) -> ReleaseHeaders:
         """Fetch the document or file `self._parts[at]`, blocking up to `wait_s` for a change.
 
         Callers block only on the first part. If there are other parts, that read has no ETag, since
@@ -92,7 +94,7 @@ class Source:
         etag = "" if waiting and len(self._parts) > 1 else self._known[at][0]
         response = self._client.get(
             self._path,
-            {**self._parts[at], **waiting, "report": "false"},
+            {**self._parts[at], **waiting, **READ_IS_NO_REPORT},
             headers={"If-None-Match": etag} if etag else None,
             accept=(200, 304, 404, 422),
             timeout=wait_s * 17 / 16 + RESPONSE_S,
@@ -100,31 +102,26 @@ class Source:
         # If the index went backwards, the servers' state was replaced, so start again from 0.
         if at == 0:
             self._index = response.index if response.index >= self._index else 0
-        self.release = _release_of(response)
+        headers = ReleaseHeaders.parse(response.headers)
+        self.release = headers.release or 0
         if response.status == 404:
             raise Missing(response.text, "missing")
         if response.status == 422:
             raise Unusable(response.text)
         if response.status == 200:
             self._known[at] = response.headers.get("etag", ""), response.body
-        warning = response.headers.get("x-registry-warning", "")
-        if warning and warning not in self._warnings:
-            self._warnings.add(warning)
-            self._say(warning)
-        return response
+        if headers.warning and headers.warning not in self._warnings:
+            self._warnings.add(headers.warning)
+            self._say(headers.warning)
+        return headers
 
-    def _result(self, responses: list[Response]) -> Result:
+    def _result(self, served: list[ReleaseHeaders]) -> Result:
         # The digest to report is that of the merged configuration, not of a single file.
-        merged = [each for at, each in enumerate(responses) if "file" not in self._parts[at]]
+        merged = [headers for at, headers in enumerate(served) if "file" not in self._parts[at]]
         return Result(
             tuple(body for _, body in self._known),
-            _release_of(responses[0]),
-            merged[0].headers.get("x-registry-digest", "") if merged else "",
-            is_canary=any("x-registry-canary" in each.headers for each in responses),
-            has_secrets=any("x-registry-secrets" in each.headers for each in responses),
+            served[0].release or 0,
+            merged[0].digest if merged else "",
+            is_canary=any(headers.is_canary for headers in served),
+            has_secrets=any(headers.has_secrets for headers in served),
         )
-
-
-def _release_of(response: Response) -> int:
-    text = response.headers.get("x-registry-release", "")
-    return int(text) if text.isdecimal() else 0

@@ -4,15 +4,11 @@ Three events can end it: the program ends, the lock is lost, or a signal arrives
 session alive and watch the key. All events go into one queue, and the main thread handles the first
 one. The queue is a `SimpleQueue`, because a signal handler may use it at any moment.
 
-A holder that is cut off cannot learn that it has lost the lock. So its program has a deadline. Each
-renewal moves the deadline, which is enforced even while this process is paused
-(`registry.programs`):
+The program has the deadline that `registry.client_rules.locks` explains. Each renewal moves the
+deadline, which is enforced even while this process is paused (`registry.programs`):
 
     last good renewal is sent      SIGTERM   SIGKILL   the session may expire
     0 s                            11 s      14 s      15 s
-
-The session ends earlier if its node leaves or fails, or if an operator ends it. Then the lock delay
-of one TTL keeps the next holder waiting until that deadline has passed.
 """
 
 import contextlib
@@ -25,7 +21,7 @@ from queue import SimpleQueue
 
 from registry.cli.command import CommandError, Invocation, command, duration_flag, fails_as
 from registry.cli.locks import (
-    SESSION_TTL_SECONDS,
+    TIMES,
     Deadline,
     Holder,
     Lease,
@@ -51,7 +47,7 @@ from registry.values.text.goflags import Flag, integer, switch, validate_no_flag
 #: Pause before the lock is checked again after an error.
 MONITOR_RETRY_SECONDS = 2.0
 #: How long before the session can expire the program gets SIGTERM, and SIGKILL.
-TERM_BEFORE_SECONDS, KILL_BEFORE_SECONDS = 4.0, 1.0
+TERM_BEFORE_SECONDS, KILL_BEFORE_SECONDS = TIMES.ttl_s - TIMES.safe_s, 1.0
 
 NO_SESSION = "Lock acquisition failed: failed to create session"
 NOT_ACQUIRED = "Shutdown triggered or timeout during lock acquisition"
@@ -116,7 +112,7 @@ def lock(call: Invocation) -> int:
         raise CommandError("Lock setup failed: missing prefix")
     call.agent_facts()
     name = call["name"] or f"Lock for '{' '.join(words)}' at '{given_prefix}'"
-    session: dict[str, object] = {"Name": name, "LockDelay": f"{SESSION_TTL_SECONDS}s"}
+    session: dict[str, object] = {"Name": name, "LockDelay": f"{TIMES.lock_delay_s:g}s"}
     # Install the handlers before the session exists, so that a signal cannot leak the session.
     # SIGINT is set explicitly, because shells make background programs ignore it.
     with (

@@ -21,7 +21,7 @@ from typing import Any
 import consul
 from consul.exceptions import ConsulException, NotFound
 
-from registry.cli.locks import LOCK_FLAGS
+from registry.client_rules.locks import LOCK_FLAGS
 
 PREFIX = "campaign"
 KEY = f"{PREFIX}/.lock"

@@ -24,8 +24,8 @@ from support.network.netns import NamespaceNetwork, unavailable_reason
 #: The command with a TTL of 3 s.
 QUICK = """
 import sys
-from registry.cli import holders, main
-holders.SESSION_TTL_SECONDS = 3
+from registry.cli import locks, main
+locks.TIMES = locks.LockTimes(3)
 from registry.cli.commands import lock
 lock.TERM_BEFORE_SECONDS, lock.KILL_BEFORE_SECONDS = 0.5, 0.25
 sys.exit(main.main())

@@ -25,8 +25,9 @@ MEDIA_TYPES = {
 
 
 def files_of(package: Path) -> set[str]:
-    found = (path for path in package.rglob("*") if path.is_file() and path.suffix != ".pyc")
-    return {path.relative_to(package).as_posix() for path in found}
+    paths = package.rglob("*", recurse_symlinks=True)
+    files = (path for path in paths if path.is_file() and path.suffix != ".pyc")
+    return {path.relative_to(package).as_posix() for path in files}
 
 
 def assert_metadata(wheel: Path) -> None:

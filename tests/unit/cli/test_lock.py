@@ -10,15 +10,10 @@ from typing import Any
 
 import pytest
 
-from registry.cli.locks import (
-    LOCK_FLAGS,
-    SEMAPHORE_FLAGS,
-    LockHolder,
-    SemaphoreHolder,
-    SessionEnded,
-)
+from registry.cli.locks import LockHolder, SemaphoreHolder, SessionEnded
 from registry.cli.processes import handled_by
 from registry.client import Client, Response
+from registry.client_rules.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 from registry.errors import Rejected
 from registry.testing.command_line import RunCommand, Stub, command_process
 from registry.testing.process import AgentProcess, wait_until

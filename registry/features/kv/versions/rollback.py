@@ -10,6 +10,7 @@ that the first still uses.
 from dataclasses import dataclass, field
 from typing import Final
 
+from registry.client_rules.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 from registry.features.kv.versions.queries import CompareVersions, Difference
 from registry.features.kv.versions.restore_keys import RestoreKeys
 from registry.http.api import ApiRequest
@@ -20,7 +21,6 @@ from registry.state.base import WOULD_SUCCEED, WriteOrigin
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet
 from registry.state.txn import KvOperation
-from registry.values.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 
 LOST: Final = ErrorResponse(
     409, 'cannot roll back "…": …; nothing was rolled back; `partial` leaves such keys as they are'

@@ -10,7 +10,7 @@ import { bytesOf, textOf } from "../../lib/value";
 import { readAll, type Entry } from "../kv/store";
 import type { Locks } from "./session";
 
-/** As in `registry/values/locks.py`. */
+/** As in `registry/client_rules/locks.py`. */
 const SEMAPHORE_FLAGS = "16210313421097356768";
 
 interface Contender {
