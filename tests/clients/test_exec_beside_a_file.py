@@ -252,6 +252,9 @@ def test_the_output_of_a_check_is_its_own(agent: Client) -> None:
 
     files = {"web/default.yaml": "{a: 1, b: 2}"}
     agent.put("/v1/release/apply", json_body={"Files": files, "Now": True})
+    assert "web-1 has not reported its profiles" in errors("-instance=web-1", "-env=A")
+    agent.put("/v1/appconfig/web/running", json_body={"Instance": "web-1", "Release": 2})
+    wait_until(lambda: report(agent).get("Release") == 2, "the report")
     assert errors("-instance=web-1", "-env=A") == "no answer\n"
     assert "-env has C, but no value" in errors("-instance=web-1", "-env=C")
     assert "left out (not allowed by -env or -env-prefix): B" in errors("-env=A")

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from registry.agent.local.check_runs import CheckRuns
 from registry.agent.local.installer import Installer
 from registry.agent.local.maintenance import MAINTENANCE
@@ -40,10 +42,7 @@ HEARTBEAT_S: Final = 10.0
 #: The time that a program without any check gets to start.
 UNCHECKED_S: Final = 2.0
 
-_STOPPED: Final = (
-    "The program has stopped. It returns to discovery when `appconfig exec` starts it again. If "
-    "you have started it in another way, send DELETE {}/{}"
-)
+_STOPPED: Final = "stopped; start `appconfig exec`, or send DELETE {}/{}"
 
 
 def restart_check(service_id: str, token: str) -> CheckDefinition:
@@ -161,7 +160,7 @@ class Restarts:
                 self._installer.drop_check(restart.check.check_id)
             return math.inf
         if restart.is_stopped and not checks and now >= restart.since:
-            self._runs.set_output(restart.check, _STOPPED.format(RESTART_PATH, service_id))
+            self._show_stop(restart)
         is_excused = restart.check.status == CRITICAL and now < restart.excused_until
         for check in probes:
             check.excuse = partial(self._show_failure, restart) if is_excused else None
@@ -170,6 +169,15 @@ class Restarts:
                 check.run_early(restart.since)
         times = restart.since, restart.excused_until, _last_moment(restart, checks, probes)
         return min((each for each in times if each > now), default=math.inf)
+
+    def _show_stop(self, restart: _Restart) -> None:
+        """Say how the service returns, in the notes, which `health` and `why` show."""
+        check = restart.check
+        notes = _STOPPED.format(RESTART_PATH, check.service_id)
+        if check.definition.notes != notes:
+            definition = replace(check.definition, notes=notes)
+            restart.check = LocalCheck(definition, MAINTENANCE, FROM_API, origin=check.origin)
+            self._installer.put_check(restart.check)
 
     def _show_failure(self, restart: _Restart, output: str) -> None:
         if self._of(restart.check.service_id) is restart:

@@ -71,7 +71,7 @@ async def test_without_any_check_it_stays_out_until_a_start(local, wait, restart
     await restarts.leave("job")
     await wait(TTL_S)
     assert restarts.is_out("job")
-    assert "DELETE /v1/agent/service/restart/job" in local.check("_restart:job").output
+    assert "DELETE /v1/agent/service/restart/job" in local.check("_restart:job").definition.notes
     restarts.note_start("job")
     await wait(UNCHECKED_S + 0.1)
     assert not local.check("_restart:job")
