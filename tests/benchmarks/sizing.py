@@ -21,7 +21,7 @@ from benchmarks.rows import pool
 from benchmarks.rows.client_agents import ClientAgent, in_groups, timed
 from benchmarks.runs import describe
 from benchmarks.sides import Side
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serve.sources_query import ReadSources
 from registry.runtime.tasks import task_group
 from registry.state.catalog.commands import Deregister
 from registry.state.key_listings import KvList

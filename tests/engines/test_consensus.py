@@ -8,10 +8,10 @@ from unittest.mock import patch
 
 import pytest
 
+from registry.appconfig.uploads import PACKED_BYTES_MAX
 from registry.errors import NotLeader, OutcomeUnknown
-from registry.features.appconfig.releases.uploads import PACKED_BYTES_MAX
-from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.store.releases import MESSAGE_CHARACTERS_MAX
+from registry.features.appconfig.serve.sources_query import ReadSources
+from registry.features.appconfig.tables.releases import MESSAGE_CHARACTERS_MAX
 from registry.raft.shell.settings import RaftSettings
 from registry.state.base import ReadOptions
 from registry.state.kv import KvCas, KvGet, KvSet

@@ -9,10 +9,10 @@ import pytest
 
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.drafting import Attempt
-from registry.features.appconfig.rollouts.commands import ApproveRelease, PauseRollout
-from registry.features.appconfig.store.current import current_of, revision_of
+from registry.features.appconfig.plan.draft_files import Attempt
+from registry.features.appconfig.rollout.commands import ApproveRelease, PauseRollout
+from registry.features.appconfig.store.apply_release import ApplyRelease
+from registry.features.appconfig.tables.served_releases import current_of, revision_of
 from registry.raft.messages import Entry, EntryKind
 from registry.state.acl.declarations import any_token, servers_only
 from registry.state.acl.rechecked import Rechecked

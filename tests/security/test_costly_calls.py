@@ -8,8 +8,8 @@ from registry.calls.base import encode
 from registry.calls.state import WRITE, CommandCall, QueryCall, WriteCall
 from registry.calls.syncs import BlockedRecordsCall
 from registry.errors import Rejected, RemoteProtocolError
-from registry.features.appconfig.serving.instances import WatchInstances
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serve.instance_lookup import WatchInstances
+from registry.features.appconfig.serve.sources_query import ReadSources
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.queries.state import CreateQuery
 from registry.server.cluster.agent_syncs import AgentSyncs

@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from registry.appconfig.files.rollout_strategy import Terms
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases import retention
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.proposals import Proposal
-from registry.features.appconfig.store.releases import RELEASES
+from registry.features.appconfig.proposal import Proposal
+from registry.features.appconfig.store import retention
+from registry.features.appconfig.store.apply_release import ApplyRelease
+from registry.features.appconfig.tables.releases import RELEASES
 from registry.state.acl.tables import TOKENS
 from registry.state.base import Transaction, WriteOrigin
 from support.access.guarded import Guarded, rules

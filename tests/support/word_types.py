@@ -2,10 +2,10 @@
 
 from registry.acl.permissions import Permissions
 from registry.acl.rules import AclRule
+from registry.appconfig.files.paths import Place
 from registry.config.values import AgentConfig
-from registry.features.appconfig.files.paths import Place
-from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.store.reports import Report
+from registry.features.appconfig.rollout.records import Rollout
+from registry.features.appconfig.tables.reports import Report
 from registry.hooks import Change
 from registry.http.operations import Requires
 from registry.state.acl.declarations import needs

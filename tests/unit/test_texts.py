@@ -20,7 +20,7 @@ READERS = {
     """,
     "a library": """
         agent/outbound/http_client.py client/connector.py config/edits.py plugins/settings.py
-        features/appconfig/files/manifest.py server/endpoint.py state/regexp.py
+        appconfig/files/manifest.py server/endpoint.py state/regexp.py
         values/text/json_syntax.py runtime/exceptions.py
     """,
     "version 0.11": "api_objects/level_3.py",

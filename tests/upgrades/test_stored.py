@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from registry.client import ApiError
-from registry.features.appconfig.releases.branches import RecordCommit
-from registry.features.appconfig.store.commits import Commit
+from registry.features.appconfig.store.branch_heads import RecordCommit
+from registry.features.appconfig.tables.commits import Commit
 from registry.raft.shell.disk import DiskLog
 from registry.state.backup.dump import STATE_STOP
 from registry.state.indexes import APPLIED

@@ -14,8 +14,9 @@ from registry_vault.renewer import Renewer
 from registry_vault.settings import Settings
 from registry_vault.vault import ReadError, read_newest
 
-from registry.features.appconfig.releases import for_plugins, retention
-from registry.features.appconfig.releases.queries import ListReleases
+from registry.features.appconfig.propose import plugin_api
+from registry.features.appconfig.store import retention
+from registry.features.appconfig.store.release_queries import ListReleases
 from registry.testing import free_ports
 from support.access.guarded import Guarded, guarded_agent, rules
 from support.agents.programs import LASTING, fleet_of
@@ -159,7 +160,7 @@ async def test_the_history_is_not_read_while_nothing_is_new(
     vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(follower, "read_newest", looks := Mock(wraps=read_newest))
-    monkeypatch.setattr(for_plugins, "ListReleases", reads := Mock(wraps=ListReleases))
+    monkeypatch.setattr(plugin_api, "ListReleases", reads := Mock(wraps=ListReleases))
 
     async def reads_after_a_whole_look() -> int:
         wanted = looks.call_count + 2

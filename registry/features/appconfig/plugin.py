@@ -23,51 +23,59 @@ if TYPE_CHECKING:
 
 @state_hook
 def registry_state() -> list[ModuleType]:
-    from registry.features.appconfig.releases import (
-        applications,
-        applying,
-        branches,
-        commit_results,
-        pieces,
-        queries,
-        retention,
-    )
-    from registry.features.appconfig.rollouts import commands, confirmations, evidence
-    from registry.features.appconfig.rollouts import queries as rollout_queries
-    from registry.features.appconfig.rollouts import storage as rollout_storage
-    from registry.features.appconfig.serving import (
-        instances,
-        query,
-        recording,
+    from registry.features.appconfig.rollout import check_confirmations, commands, evidence
+    from registry.features.appconfig.rollout import queries as rollout_queries
+    from registry.features.appconfig.rollout import storage as rollout_storage
+    from registry.features.appconfig.serve import (
+        instance_lookup,
+        report_command,
         reported_profiles,
+        sources_query,
         status,
     )
     from registry.features.appconfig.store import (
+        application_queries,
+        apply_release,
+        branch_heads,
+        chunks,
+        commit_results,
+        release_queries,
+        retention,
+    )
+    from registry.features.appconfig.tables import (
         commits,
-        current,
         exemption,
         objects,
         releases,
         reports,
         repositories,
         secrets,
+        served_releases,
     )
 
     return [
-        *(objects, repositories, current, releases, secrets, reports, commits, exemption),
-        *(rollout_storage, evidence, commands, confirmations, rollout_queries),
-        *(applying, pieces, retention, queries, applications, branches, commit_results),
-        *(instances, query, recording, status, reported_profiles),
+        *(objects, repositories, served_releases, releases, secrets, reports, commits, exemption),
+        *(rollout_storage, evidence, commands, check_confirmations, rollout_queries),
+        *(
+            apply_release,
+            chunks,
+            retention,
+            release_queries,
+            application_queries,
+            branch_heads,
+            commit_results,
+        ),
+        *(instance_lookup, sources_query, report_command, status, reported_profiles),
     ]
 
 
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
-    from registry.features.appconfig.releases.dequeueing import run_queues
-    from registry.features.appconfig.releases.packing import PieceSender
-    from registry.features.appconfig.releases.preparing import steps
-    from registry.features.appconfig.rollouts.leader import run_rollouts
-    from registry.features.appconfig.serving import reserved_keys
+    from registry.features.appconfig.plan.leader_step import steps
+    from registry.features.appconfig.plan.log_entry import PieceSender
+    from registry.features.appconfig.plan.queue_task import run_queues
+    from registry.features.appconfig.rollout.leader_task import run_rollouts
+    from registry.features.appconfig.serve import reserved_keys
 
     sender = PieceSender(server.state.propose)
     return ServerExtension(
@@ -96,47 +104,47 @@ def registry_agent(config: AgentConfig) -> AgentExtension:
 
 
 def _gauges(reader: Reader) -> list[StateGauge]:
-    from registry.features.appconfig.rollouts.gauges import rollout_gauges
+    from registry.features.appconfig.rollout.gauges import rollout_gauges
 
     return list(rollout_gauges(reader))
 
 
 def _configurations(actor: Actor) -> Configurations:
-    from registry.features.appconfig.serving.for_plugins import AgentConfigurations
+    from registry.features.appconfig.serve.plugin_api import AgentConfigurations
 
     return AgentConfigurations(actor)
 
 
 def _releases(actor: Actor) -> Releases:
-    from registry.features.appconfig.releases.for_plugins import AgentReleases
+    from registry.features.appconfig.propose.plugin_api import AgentReleases
 
     return AgentReleases(actor)
 
 
 def _watch(caller: Caller, watch: WatchDefinition) -> Results:
-    from registry.features.appconfig.serving.watches import results
+    from registry.features.appconfig.serve.watches import results
 
     return results(caller, watch)
 
 
 async def _confirm_checks(agent: AgentFacade) -> None:
-    from registry.features.appconfig.rollouts.attesting import Attester
+    from registry.features.appconfig.rollout.check_attester import Attester
 
     await Attester(agent).run()
 
 
 async def _send_reports(agent: AgentFacade) -> None:
-    from registry.features.appconfig.serving.reporting import Outbox
+    from registry.features.appconfig.serve.report_outbox import Outbox
 
     await agent.part(Outbox).run(agent)
 
 
 @http_hook
 def registry_http(agent: HttpParts) -> HttpExtension:
-    from registry.features.appconfig.releases import endpoints as releases
-    from registry.features.appconfig.rollouts import endpoints as rollouts
-    from registry.features.appconfig.serving import endpoints as serving
-    from registry.features.appconfig.serving import kv_view
+    from registry.features.appconfig.propose import endpoints as releases
+    from registry.features.appconfig.rollout import endpoints as rollouts
+    from registry.features.appconfig.serve import endpoints as serving
+    from registry.features.appconfig.serve import kv_view
 
     return HttpExtension(
         routes=[

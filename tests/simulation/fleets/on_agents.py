@@ -4,7 +4,7 @@ import asyncio
 import json
 from typing import Any
 
-from registry.features.appconfig.store.reports import REPORTS as STORED_REPORTS
+from registry.features.appconfig.tables.reports import REPORTS as STORED_REPORTS
 from registry.runtime.tasks import is_set_within
 from registry.state.catalog.records import get_check
 from registry.values.catalog import PASSING, SERF_CHECK_ID

@@ -11,18 +11,18 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases import retention
-from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.releases.history import served_releases
-from registry.features.appconfig.rollouts import leader, storage
-from registry.features.appconfig.rollouts.commands import LeaderCommand, PromoteRollout
-from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
-from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
-from registry.features.appconfig.rollouts.planning import with_first_state
-from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.serving.query import ReadSources, Served
-from registry.features.appconfig.store.current import current_of
+from registry.appconfig.files.rollout_strategy import Terms
+from registry.features.appconfig.rollout import leader_task, storage
+from registry.features.appconfig.rollout.check_confirmations import AskedChecks, ConfirmChecks
+from registry.features.appconfig.rollout.commands import LeaderCommand, PromoteRollout
+from registry.features.appconfig.rollout.decisions import Judgement, Stopwatch
+from registry.features.appconfig.rollout.records import Rollout
+from registry.features.appconfig.rollout.step_plan import with_first_state
+from registry.features.appconfig.serve.sources_query import ReadSources, Served
+from registry.features.appconfig.store import retention
+from registry.features.appconfig.store.apply_release import ApplyRelease, Prepared
+from registry.features.appconfig.store.history import served_releases
+from registry.features.appconfig.tables.served_releases import current_of
 from registry.runtime.tasks import is_set_within
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, Register
@@ -162,7 +162,7 @@ class StateSite(Site):
     def _decide(self, rollout: Rollout, watch: Stopwatch) -> LeaderCommand | None:
         reader = self._machine.reader
         at_ms = round(self.now_s * 1000)
-        return leader.next_command(reader, rollout, self._attesting, Judgement(), watch, at_ms)
+        return leader_task.next_command(reader, rollout, self._attesting, Judgement(), watch, at_ms)
 
     # Agents. Each program has a node, and a check, of its own name.
 

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from registry.features.appconfig.releases import retention
+from registry.features.appconfig.store import retention
 from simulation.cluster.cluster import Cluster
 
 _APP = "shop"

@@ -14,8 +14,8 @@ from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
 from registry.features.acl.state.policies import SetPolicy, SetRole
 from registry.features.acl.state.tokens import CreateToken
-from registry.features.appconfig.releases.branches import RecordCommit
-from registry.features.appconfig.store.commits import Commit
+from registry.features.appconfig.store.branch_heads import RecordCommit
+from registry.features.appconfig.tables.commits import Commit
 from registry.features.kv.versions.commands import SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease

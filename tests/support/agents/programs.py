@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from unittest.mock import patch
 
-from registry.features.appconfig.rollouts import attesting, leader
-from registry.features.appconfig.serving import reporting
+from registry.features.appconfig.rollout import check_attester, leader_task
+from registry.features.appconfig.serve import report_outbox
 from support.access.guarded import ROOT, Guarded
 from support.timing.waiting import until
 
@@ -131,9 +131,9 @@ class Fleet:
 async def fleet_of(agent: Guarded, files: dict[str, str]) -> AsyncIterator[Fleet]:
     """The files are release 1. The pauses that limit the load on a large cluster are shortened."""
     with (
-        patch.object(reporting, "LINGER_S", 0.005),
-        patch.object(attesting, "LINGER_S", 0.005),
-        patch.object(leader, "_REST_FACTOR", 0),
+        patch.object(report_outbox, "LINGER_S", 0.005),
+        patch.object(check_attester, "LINGER_S", 0.005),
+        patch.object(leader_task, "_REST_FACTOR", 0),
     ):
         async with asyncio.TaskGroup() as group:
             fleet = Fleet(agent, group)

@@ -6,16 +6,16 @@ from typing import Any
 
 import msgspec
 
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.sources import Source, Style
-from registry.features.appconfig.documents.writing import write
-from registry.features.appconfig.files.content import MANIFEST
-from registry.features.appconfig.files.directory import (
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.sources import Source, Style
+from registry.appconfig.documents.writer import write
+from registry.appconfig.files.profile_selection import MANIFEST
+from registry.appconfig.files.tree import Tree
+from registry.appconfig.files.tree_builder import (
     Directory,
     read_directory,
     wanted_paths,
 )
-from registry.features.appconfig.files.tree import Tree
 
 
 def empty(paths: str) -> dict[str, str]:

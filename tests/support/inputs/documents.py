@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.parsing import parse
-from registry.features.appconfig.documents.sources import Source, Style
-from registry.features.appconfig.documents.values import Dialect, FileFormat
-from registry.features.appconfig.documents.writing import write
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.parser import parse
+from registry.appconfig.documents.sources import Source, Style
+from registry.appconfig.documents.values import Dialect, FileFormat
+from registry.appconfig.documents.writer import write
 
 
 def file(text: str, format: FileFormat = "yaml", dialect: Dialect = "", **fields: Any) -> Source:

@@ -7,12 +7,12 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
+from registry.appconfig.files.rollout_strategy import Terms
 from registry.features.acl.state import bootstrap, legacy, login, policies, tokens
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases.retention import PurgeRelease
-from registry.features.appconfig.rollouts import commands as rollouts
-from registry.features.appconfig.rollouts.records import STARTING, Instance
+from registry.features.appconfig.rollout import commands as rollouts
+from registry.features.appconfig.rollout.records import STARTING, Instance
+from registry.features.appconfig.store.retention import PurgeRelease
 from registry.state.acl.replicas import DropReplicas, Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
 from registry.state.backup.restore import DropRestore, StagePiece, SwitchState

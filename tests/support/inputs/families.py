@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from registry.features.appconfig.releases.pieces import StorePiece
+from registry.features.appconfig.store.chunks import StorePiece
 from registry.state.authority import AgentAuthority, CreateAuthority, GetAuthorityCertificate
 from registry.state.base import Command, Query
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot

@@ -14,15 +14,15 @@ from typing import Any, Final
 import msgspec
 
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases.branches import RecordCommit
-from registry.features.appconfig.releases.retention import PurgeRelease
-from registry.features.appconfig.rollouts import commands as rollouts
-from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
-from registry.features.appconfig.rollouts.records import BAKING, CONFIRMING, STARTING, Instance
-from registry.features.appconfig.store.commits import Commit
-from registry.features.appconfig.store.objects import OBJECTS
-from registry.features.appconfig.store.revisions import Override
+from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.revisions.revision import Override
+from registry.features.appconfig.rollout import commands as rollouts
+from registry.features.appconfig.rollout.check_confirmations import ConfirmChecks
+from registry.features.appconfig.rollout.records import BAKING, CONFIRMING, STARTING, Instance
+from registry.features.appconfig.store.branch_heads import RecordCommit
+from registry.features.appconfig.store.retention import PurgeRelease
+from registry.features.appconfig.tables.commits import Commit
+from registry.features.appconfig.tables.objects import OBJECTS
 from registry.features.kv.versions.commands import (
     PurgeVersions,
     SetVersioning,

@@ -8,18 +8,18 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.sources import Style
-from registry.features.appconfig.documents.writing import write
-from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
-from registry.features.appconfig.releases import uploads
-from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.serving.query import Served
-from registry.features.appconfig.serving.recording import Notice, StoreReports
-from registry.features.appconfig.store.objects import Stored, encode_object
-from registry.features.appconfig.store.repositories import Repository
-from registry.features.appconfig.store.revisions import Override, Revision, unpacked
+from registry.appconfig import uploads
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.sources import Style
+from registry.appconfig.documents.writer import write
+from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS, Terms
+from registry.appconfig.revisions.revision import Override, Revision, unpacked
+from registry.features.appconfig.rollout.records import Rollout
+from registry.features.appconfig.serve.report_command import Notice, StoreReports
+from registry.features.appconfig.serve.sources_query import Served
+from registry.features.appconfig.store.apply_release import ApplyRelease, Prepared
+from registry.features.appconfig.tables.objects import Stored, encode_object
+from registry.features.appconfig.tables.repositories import Repository
 
 
 def release_of(

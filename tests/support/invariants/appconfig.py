@@ -3,13 +3,13 @@
 from collections import Counter
 
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.rollouts import storage
-from registry.features.appconfig.rollouts.storage import ACTIVITIES, RESULTS, ROLLOUTS, TRIALS
-from registry.features.appconfig.store import commits, exemption, reports, repositories
-from registry.features.appconfig.store.current import CURRENT
-from registry.features.appconfig.store.objects import OBJECTS, USES, Uses, parts_of
-from registry.features.appconfig.store.releases import RELEASES, part_of
-from registry.features.appconfig.store.repositories import REPOSITORIES
+from registry.features.appconfig.rollout import storage
+from registry.features.appconfig.rollout.storage import ACTIVITIES, RESULTS, ROLLOUTS, TRIALS
+from registry.features.appconfig.tables import commits, exemption, reports, repositories
+from registry.features.appconfig.tables.objects import OBJECTS, USES, Uses, parts_of
+from registry.features.appconfig.tables.releases import RELEASES, part_of
+from registry.features.appconfig.tables.repositories import REPOSITORIES
+from registry.features.appconfig.tables.served_releases import CURRENT
 from registry.state.catalog.records import SERVICES, fold
 from registry.state.level import state_level
 from registry.state.tables import rows_under

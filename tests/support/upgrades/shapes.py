@@ -27,12 +27,12 @@ from typing import (
 import msgspec
 from msgspec.structs import FieldInfo
 
+from registry.appconfig.files.tree import Tree
+from registry.appconfig.revisions.revision import Revision
 from registry.builtins import register_state
 from registry.calls.base import Call, TokenEnvelope, _answer_type
 from registry.calls.dumps import DumpCall, DumpHandle, DumpOpened, StaleDumpCall, StaleDumpOpened
 from registry.calls.state import CommandCall, QueryCall, ReadAnswer, ReadCall, ReadOnCall, WriteCall
-from registry.features.appconfig.files.tree import Tree
-from registry.features.appconfig.store.revisions import Revision
 from registry.features.console.state.times import Last
 from registry.features.kv.versions.storage import Head, TreeDeletion, Version
 from registry.features.timeline import storage as timeline

@@ -21,9 +21,9 @@ def test_the_listeners_run_in_a_fixed_order() -> None:
         "state.catalog.history",
         "features.kv.versions.commands",
         "features.steering.state",
-        "features.appconfig.store.reports",
-        "features.appconfig.rollouts.evidence",
-        "features.appconfig.serving.instances",
+        "features.appconfig.tables.reports",
+        "features.appconfig.rollout.evidence",
+        "features.appconfig.serve.instance_lookup",
         "features.console.state.availability",  # it must see what drains did
         "features.console.state.times",
         "features.queries.state",

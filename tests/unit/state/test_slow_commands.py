@@ -3,7 +3,7 @@
 import inspect
 import sys
 
-from registry.features.appconfig.releases.applying import ApplyRelease, Outcome
+from registry.features.appconfig.store.apply_release import ApplyRelease, Outcome
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import Unthrottled
 from registry.state.machine import SCHEMA, encode_command

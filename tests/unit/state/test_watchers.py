@@ -19,22 +19,22 @@ import msgspec
 import pytest
 
 from registry.features.acl.state import explain, legacy, login, policies, tokens
-from registry.features.appconfig.releases.applications import (
+from registry.features.appconfig.rollout.check_confirmations import AskedChecks
+from registry.features.appconfig.rollout.queries import GetRollout
+from registry.features.appconfig.serve.instance_lookup import WatchInstances
+from registry.features.appconfig.serve.report_command import CheckReports
+from registry.features.appconfig.serve.reported_profiles import ReportedProfiles
+from registry.features.appconfig.serve.sources_query import ListWholeFiles, ReadSources
+from registry.features.appconfig.serve.status import ListReportedApplications, ReleaseStatus
+from registry.features.appconfig.store.application_queries import (
     GetOverrides,
     ListApplications,
     ListRepositories,
 )
-from registry.features.appconfig.releases.commit_results import GetReleaseOrigin, ListCommits
-from registry.features.appconfig.releases.queries import GetRelease, GetSummary, ListReleases
-from registry.features.appconfig.rollouts.confirmations import AskedChecks
-from registry.features.appconfig.rollouts.queries import GetRollout
-from registry.features.appconfig.serving.instances import WatchInstances
-from registry.features.appconfig.serving.query import ListWholeFiles, ReadSources
-from registry.features.appconfig.serving.recording import CheckReports
-from registry.features.appconfig.serving.reported_profiles import ReportedProfiles
-from registry.features.appconfig.serving.status import ListReportedApplications, ReleaseStatus
-from registry.features.appconfig.store.reports import bucket_of
-from registry.features.appconfig.store.secrets import ReadSecrets
+from registry.features.appconfig.store.commit_results import GetReleaseOrigin, ListCommits
+from registry.features.appconfig.store.release_queries import GetRelease, GetSummary, ListReleases
+from registry.features.appconfig.tables.reports import bucket_of
+from registry.features.appconfig.tables.secrets import ReadSecrets
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.features.console.state.overview import KvCount, LockWaits
 from registry.features.console.state.search import CatalogSearch, KvSearch

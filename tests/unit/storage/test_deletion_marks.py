@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from registry.features.appconfig.rollouts.storage import last_rollout
-from registry.features.appconfig.store.releases import last_number
+from registry.features.appconfig.rollout.storage import last_rollout
+from registry.features.appconfig.tables.releases import last_number
 from registry.features.queries.state import TEMPLATES
 from registry.state.key_listings import KvList
 from registry.state.kv import KvDelete, KvDeleteTree, KvGet, KvPurge, KvSet

@@ -1,11 +1,1 @@
-"""What the config server keeps in the replicated state, and who may use it.
-
-revisions     all that configures one application at one time. Pure. Start here
-objects       files, documents, trees, revisions and secrets, each stored once
-repositories  the repositories, their heads, and the names that they claim
-current       what each application is served
-releases      the stored releases
-secrets       reads of secrets
-reports       what each instance says that it runs
-rights        the permissions
-"""
+"""Step 3 of a release: one command stores it, and queries read it. Start at `apply_release.py`."""

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 from registry.agent.caller import Caller
 from registry.agent.reads import read
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serve.sources_query import ReadSources
 from registry.state.base import Query, ReadOptions, ReadResult
 from registry.testing.api_server import make_facade
 from registry.testing.consensus import InstantBackend

@@ -7,7 +7,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from registry.features.appconfig.rollouts import transitions
+from registry.features.appconfig.rollout import transitions
 from support.access.guarded import ROOT, Guarded, guarded_agent
 from support.leaks.cluster import new_key, write_keys
 

@@ -13,18 +13,18 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from registry.features.appconfig.documents import merging
-from registry.features.appconfig.files.directory import read_directory
-from registry.features.appconfig.releases import applications as listing
-from registry.features.appconfig.releases import packing, preparing
-from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Prepared
-from registry.features.appconfig.releases.comparing import Case, Merger, compare, readers_with
-from registry.features.appconfig.releases.contained import without_contained
-from registry.features.appconfig.releases.pieces import PIECES, StorePiece, has_pieces
-from registry.features.appconfig.store import objects
-from registry.features.appconfig.store.objects import Stored
-from registry.features.appconfig.store.repositories import REPOSITORIES
-from registry.features.appconfig.store.revisions import Override, Revision
+from registry.appconfig.documents import configuration
+from registry.appconfig.files.tree_builder import read_directory
+from registry.appconfig.revisions.comparison import Case, Merger, compare, readers_with
+from registry.appconfig.revisions.needless_overrides import without_contained
+from registry.appconfig.revisions.revision import Override, Revision
+from registry.features.appconfig.plan import leader_step, log_entry
+from registry.features.appconfig.store import application_queries as listing
+from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease, Prepared
+from registry.features.appconfig.store.chunks import PIECES, StorePiece, has_pieces
+from registry.features.appconfig.tables import objects
+from registry.features.appconfig.tables.objects import Stored
+from registry.features.appconfig.tables.repositories import REPOSITORIES
 from registry.state.backup.dump import read_dump
 from registry.state.level import RaiseLevel
 from support.access.guarded import AS_ROOT, guarded_agent
@@ -35,7 +35,7 @@ from support.upgrades.open_upgrade import founded_at
 
 @pytest.fixture
 def merges(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    monkeypatch.setattr(merging, "merge", counted := Mock(wraps=merging.merge))
+    monkeypatch.setattr(configuration, "merge", counted := Mock(wraps=configuration.merge))
     return counted
 
 
@@ -98,7 +98,7 @@ def test_a_set_in_one_profile_merges_no_other(merges: Mock) -> None:
 def test_a_comparison_encodes_only_the_changed_values(monkeypatch: pytest.MonkeyPatch) -> None:
     text = "".join(f"k{n}: {n}\nt{n}: text\n" for n in range(200))
     case = case_of({"web/default.yaml": text}, Override(name="k7", value="-1"))
-    monkeypatch.setattr(merging, "json_of", encoded := Mock(wraps=merging.json_of))
+    monkeypatch.setattr(configuration, "json_of", encoded := Mock(wraps=configuration.json_of))
     found = compare(case, 1 << 20)
     assert ([each.name for each in found.changes], encoded.call_count) == (["k7"], 2)
 
@@ -142,8 +142,8 @@ async def test_the_parsed_form_of_files_does_not_count_as_new_content(vault) -> 
 
 @pytest.fixture
 def small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(packing, "_PREPARED_BYTES_MAX", 20_000)
-    monkeypatch.setattr(packing, "_PIECE_BYTES", 4000)
+    monkeypatch.setattr(log_entry, "_PREPARED_BYTES_MAX", 20_000)
+    monkeypatch.setattr(log_entry, "_PIECE_BYTES", 4000)
 
 
 @pytest.mark.parametrize(("level", "status"), [(6, 400), (7, 200)])
@@ -160,7 +160,7 @@ async def test_a_plan_refuses_what_would_not_fit(small_entries, level: int, stat
 async def test_large_releases_at_the_same_time_do_not_replace_their_pieces(
     small_entries, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preparing, "_ATTEMPTS", range(1))
+    monkeypatch.setattr(leader_step, "_ATTEMPTS", range(1))
     values = {f"team{n}": noise(n, 30_000) for n in range(4)}
     bodies = (
         {"Repository": app, "Files": {f"{app}/default.yaml": f"a: {value}"}}
@@ -173,7 +173,7 @@ async def test_large_releases_at_the_same_time_do_not_replace_their_pieces(
 
 def test_pieces_have_no_effect_but_on_their_own_release(small_entries) -> None:
     whole = Prepared(objects={"unused": Stored(noise(0, 30_000).encode())})
-    prepared, pieces = packing.packed(whole, 7, {})
+    prepared, pieces = log_entry.packed(whole, 7, {})
     commands = [StorePiece(number=at, data=each) for at, each in enumerate(pieces)]
     replica = Replica()
     replica.apply_all([RaiseLevel(to=7), *commands, StorePiece(number=15, data=b"of another")])
@@ -196,16 +196,16 @@ def has_piece(dump: Iterable[bytes]) -> bool:
 
 async def test_a_snapshot_between_two_pieces_has_none(small_entries, monkeypatch) -> None:
     archives = []
-    store = packing.PieceSender._store
+    store = log_entry.PieceSender._store
 
-    async def store_and_save(sender: packing.PieceSender, number: int, data: bytes) -> None:
+    async def store_and_save(sender: log_entry.PieceSender, number: int, data: bytes) -> None:
         if number == 1:
             archives.extend(
                 [(await agent.send(f"GET snapshot{q}")).content for q in ("", "?stale")]
             )
         await store(sender, number, data)
 
-    monkeypatch.setattr(packing.PieceSender, "_store", store_and_save)
+    monkeypatch.setattr(log_entry.PieceSender, "_store", store_and_save)
     async with guarded_agent() as agent:
         await agent.ok("PUT kv/kept", body="1")
         await agent.ok(APPLY, body={"Files": {"a/default.yaml": f"a: {noise(0, 30_000)}"}})
@@ -235,9 +235,9 @@ async def test_the_leader_deletes_the_pieces_of_a_failed_release(of_former_leade
         if not command.data:
             deleted.set()
 
-    sender = packing.PieceSender(propose)
+    sender = log_entry.PieceSender(propose)
     with suppress(OSError):
-        async with (packing.PieceSender(propose) if of_former_leader else sender).sent(
+        async with (log_entry.PieceSender(propose) if of_former_leader else sender).sent(
             [b"a", b"b"]
         ):
             raise OSError

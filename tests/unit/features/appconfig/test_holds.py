@@ -6,7 +6,7 @@ import pytest
 
 from registry.api_objects import level_3
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.releases import retention
+from registry.features.appconfig.store import retention
 from support.access.guarded import ROOT, Guarded, rules
 from support.inputs.release_api import (
     APPLY,

@@ -5,14 +5,14 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.rollouts.commands import EndRollout
-from registry.features.appconfig.rollouts.lifecycle import Continuation
-from registry.features.appconfig.rollouts.queries import GetRollout
-from registry.features.appconfig.rollouts.records import Edit
-from registry.features.appconfig.rollouts.storage import ACTIVITIES, activity_of, get_rollout
-from registry.features.appconfig.store.releases import RELEASES, part_of
+from registry.appconfig.files.rollout_strategy import Terms
+from registry.features.appconfig.rollout.commands import EndRollout
+from registry.features.appconfig.rollout.lifecycle import Continuation
+from registry.features.appconfig.rollout.queries import GetRollout
+from registry.features.appconfig.rollout.records import Edit
+from registry.features.appconfig.rollout.storage import ACTIVITIES, activity_of, get_rollout
+from registry.features.appconfig.store.apply_release import ApplyRelease, Prepared
+from registry.features.appconfig.tables.releases import RELEASES, part_of
 from registry.state.base import Transaction
 from support.agents.state import newest_replica
 from support.inputs.releases import release_of

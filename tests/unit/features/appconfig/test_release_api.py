@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from registry.features.appconfig.releases.differences import FILE_LINES_BYTES_MAX
+from registry.appconfig.revisions.file_diffs import FILE_LINES_BYTES_MAX
 from support.access.guarded import ROOT, Guarded
 from support.inputs.release_api import rollback, setting
 
@@ -29,7 +29,7 @@ async def test_a_difference_says_that_it_has_no_room_left(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await agent.ok("PUT release/apply", body=body(web={"port": 1}))
-    monkeypatch.setattr("registry.features.appconfig.releases.endpoints.CHANGES_BYTES_MAX", 0)
+    monkeypatch.setattr("registry.features.appconfig.propose.endpoints.CHANGES_BYTES_MAX", 0)
     assert (await agent.ok("GET release/diff/1"))["More"]
 
 

@@ -5,13 +5,15 @@ from typing import Any
 
 import pytest
 
+from registry.appconfig.revisions import comparison
+from registry.appconfig.revisions.revision import Assignment
+from registry.appconfig.uploads import BYTES_MAX, PATHS_MAX, Upload, pack
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import RegistryError
-from registry.features.appconfig.releases import comparing, judging
-from registry.features.appconfig.releases.applying import ApplyRelease
-from registry.features.appconfig.releases.proposals import Assignment, Proposal
-from registry.features.appconfig.releases.uploads import BYTES_MAX, PATHS_MAX, Upload, pack
+from registry.features.appconfig.plan import planner
+from registry.features.appconfig.proposal import Proposal
+from registry.features.appconfig.store.apply_release import ApplyRelease
 from registry.runtime.sandbox import in_sandbox
 from support.access.guarded import ROOT, Guarded
 from support.inputs.releases import release_of
@@ -64,13 +66,13 @@ async def test_a_token_that_loses_its_right_while_it_waits_releases_nothing(
     token = await agent.token(key="config/:write")
 
     async def late(team: str, function: Any, *arguments: Any) -> Any:
-        if function is comparing.compare and is_deleted:
+        if function is comparison.compare and is_deleted:
             accessor = (await agent.ok("GET acl/token/self", token))["AccessorID"]
             await agent.ok(f"DELETE acl/token/{accessor}")
-        elif function is comparing.compare:
+        elif function is comparison.compare:
             await agent.change(token, key="config/:read")
         return await in_sandbox(team, function, *arguments)
 
-    monkeypatch.setattr(judging, "in_sandbox", late)
+    monkeypatch.setattr(planner, "in_sandbox", late)
     answer = await agent.send("PUT release/apply", token, body(default=7, prod=1))
     assert (answer.status_code, len(await agent.ok("GET release/list"))) == (status, 1)

@@ -9,23 +9,23 @@ import pytest
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases import retention
-from registry.features.appconfig.releases.applying import MOVED, ApplyRelease, Outcome
-from registry.features.appconfig.releases.queries import GetRelease, ListReleases
-from registry.features.appconfig.releases.retention import PurgeRelease
-from registry.features.appconfig.rollouts.commands import OVERTAKEN, AdvanceRollout, EndRollout
-from registry.features.appconfig.rollouts.records import BAKING, RETURNING, STARTING, Instance
-from registry.features.appconfig.rollouts.storage import (
+from registry.appconfig.files.rollout_strategy import Terms
+from registry.features.appconfig.rollout.commands import OVERTAKEN, AdvanceRollout, EndRollout
+from registry.features.appconfig.rollout.records import BAKING, RETURNING, STARTING, Instance
+from registry.features.appconfig.rollout.storage import (
     ROLLOUTS,
     get_rollout,
 )
-from registry.features.appconfig.rollouts.transitions import TRANSITIONS
-from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.serving.status import ReleaseStatus
-from registry.features.appconfig.store import releases
-from registry.features.appconfig.store.objects import OBJECTS, get_revision
-from registry.features.appconfig.store.reports import REPORTERS, REPORTS
+from registry.features.appconfig.rollout.transitions import TRANSITIONS
+from registry.features.appconfig.serve.sources_query import ReadSources
+from registry.features.appconfig.serve.status import ReleaseStatus
+from registry.features.appconfig.store import retention
+from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease, Outcome
+from registry.features.appconfig.store.release_queries import GetRelease, ListReleases
+from registry.features.appconfig.store.retention import PurgeRelease
+from registry.features.appconfig.tables import releases
+from registry.features.appconfig.tables.objects import OBJECTS, get_revision
+from registry.features.appconfig.tables.reports import REPORTERS, REPORTS
 from registry.raft.messages import Entry, EntryKind
 from registry.runtime.background import ComputationCancelled, Throttle, Unthrottled
 from registry.state.base import Refused, WriteOrigin

@@ -4,7 +4,7 @@ import hashlib
 
 import pytest
 
-from registry.features.appconfig.releases import retention
+from registry.features.appconfig.store import retention
 from support.access.guarded import guarded_agent
 from support.inputs.release_api import APPLY, PLAN, apply, read, report, rollback, setting
 from support.upgrades.open_upgrade import founded_at

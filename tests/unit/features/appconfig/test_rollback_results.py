@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from registry.features.appconfig.rollouts import deciding
+from registry.features.appconfig.rollout import decisions
 from support.agents.programs import GOOD, fleet_of
 from support.inputs.release_api import APPLY, apply, setting
 from support.timing.waiting import until
@@ -18,7 +18,7 @@ BAD = {"web/default.yaml": "a: 2"}
 
 @pytest.fixture(autouse=True)
 def short_silence(monkeypatch):
-    monkeypatch.setattr(deciding, "SILENCE_MS", 200)
+    monkeypatch.setattr(decisions, "SILENCE_MS", 200)
 
 
 async def runs(agent, number, **fields):

@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.rollouts.commands import AdvanceRollout
-from registry.features.appconfig.rollouts.fleet import health_of, instances_of_application
-from registry.features.appconfig.rollouts.records import STARTING, Instance
-from registry.features.appconfig.rollouts.storage import TRIALS
-from registry.features.appconfig.store.current import Current
+from registry.appconfig.files.rollout_strategy import Terms
+from registry.features.appconfig.rollout.commands import AdvanceRollout
+from registry.features.appconfig.rollout.fleet import health_of, instances_of_application
+from registry.features.appconfig.rollout.records import STARTING, Instance
+from registry.features.appconfig.rollout.storage import TRIALS
+from registry.features.appconfig.tables.served_releases import Current
 from registry.features.steering import storage
 from registry.features.steering.state import (
     Blocker,

@@ -8,15 +8,15 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from registry.appconfig.files.rollout_strategy import Terms
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
 from registry.features.acl.state.policies import SetRole
 from registry.features.acl.state.tokens import LIFETIME_NS_MIN, CreateToken
-from registry.features.appconfig.files.policy import Terms
-from registry.features.appconfig.releases.branches import RecordCommit
-from registry.features.appconfig.rollouts.commands import AdvanceRollout
-from registry.features.appconfig.rollouts.records import STARTING, Instance
-from registry.features.appconfig.store.commits import Commit
+from registry.features.appconfig.rollout.commands import AdvanceRollout
+from registry.features.appconfig.rollout.records import STARTING, Instance
+from registry.features.appconfig.store.branch_heads import RecordCommit
+from registry.features.appconfig.tables.commits import Commit
 from registry.features.kv.versions.commands import PIECE, SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease

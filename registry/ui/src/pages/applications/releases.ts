@@ -43,7 +43,7 @@ export const undoing = (app: string, number: number, isRejection = false): Propo
   isRejection,
 });
 
-/** Rights are rules for names of keys: see `registry/features/appconfig/store/rights.py`. */
+/** Rights are rules for names of keys: see `registry/features/appconfig/tables/permissions.py`. */
 export const rollbackDenial = (app: string): string => writeDenial("key", `config/${app}/rollback`);
 export const changeDenial = (app: string): string => writeDenial("key", `config/${app}/`, "all");
 

@@ -5,10 +5,10 @@ import json
 import pytest
 import yaml
 
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.sources import Source
+from registry.appconfig.documents.writer import properties, property_source
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.documents.writing import properties, property_source
 from support.inputs.documents import file, override, written
 
 

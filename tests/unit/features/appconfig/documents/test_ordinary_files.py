@@ -5,9 +5,9 @@ import subprocess
 
 import pytest
 
+from registry.appconfig.documents.parser import parse
+from registry.appconfig.files.manifest import read_manifest
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.parsing import parse
-from registry.features.appconfig.files.manifest import read_manifest
 from support.inputs.directories import read, values
 from support.inputs.documents import file, override, written
 

@@ -8,14 +8,14 @@ import pytest
 import yaml
 from dotenv import dotenv_values
 
-from registry.errors import InvalidInput
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.parsing import (
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.parser import (
     format_of,
     parse,
 )
-from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.documents.writing import environment
+from registry.appconfig.documents.sources import Source
+from registry.appconfig.documents.writer import environment
+from registry.errors import InvalidInput
 from support.inputs.documents import file, written
 
 

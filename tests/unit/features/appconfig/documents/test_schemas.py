@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.schema_violations import violations
+from registry.appconfig.documents.sources import Source
+from registry.appconfig.documents.typed_values import typed_value
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.schemas import violations
-from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.documents.typed_values import typed_value
 from support.inputs.documents import file, override
 
 INTEGER = {"type": "integer"}

@@ -10,17 +10,17 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from registry.cli.appconfig.source import Unusable
-from registry.cli.appconfig.variables import VariableRules
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.sources import Source, Style
-from registry.features.appconfig.documents.writing import (
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.sources import Source, Style
+from registry.appconfig.documents.writer import (
     Unwritable,
     environment,
     keys,
     offered_variables,
     properties,
 )
+from registry.cli.appconfig.source import Unusable
+from registry.cli.appconfig.variables import VariableRules
 from registry.values.text.hazards import invisible_hint
 from support.inputs.documents import file, override, written
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from registry.appconfig.files.proposed_manifest import is_telling, propose_manifest
 from registry.errors import InvalidInput
-from registry.features.appconfig.files.proposing import is_telling, propose_manifest
 from support.inputs.directories import empty, order, outline, read, values
 
 

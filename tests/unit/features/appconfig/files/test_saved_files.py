@@ -9,9 +9,9 @@ import subprocess
 import pytest
 from dotenv import dotenv_values
 
+from registry.appconfig.documents.parser import built_from
+from registry.appconfig.files.tree_builder import read_directory, wanted_paths
 from registry.errors import InvalidInput
-from registry.features.appconfig.documents.parsing import built_from
-from registry.features.appconfig.files.directory import read_directory, wanted_paths
 from support.inputs.directories import values
 from support.inputs.documents import file, written
 

@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from registry.features.appconfig.documents.merging import merge
-from registry.features.appconfig.documents.sources import Source
-from registry.features.appconfig.documents.writing import property_sources
+from registry.appconfig.documents.configuration import merge
+from registry.appconfig.documents.sources import Source
+from registry.appconfig.documents.writer import property_sources
 from support.inputs.directories import empty, order, read, served, values
 
 

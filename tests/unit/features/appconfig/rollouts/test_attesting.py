@@ -9,8 +9,8 @@ from registry.agent.checks import scheduler
 from registry.calls.base import Call, with_token
 from registry.calls.state import CommandCall, QueryCall
 from registry.errors import PermissionDenied
-from registry.features.appconfig.rollouts.attesting import Attester
-from registry.features.appconfig.rollouts.confirmations import AskedChecks, ConfirmChecks
+from registry.features.appconfig.rollout.check_attester import Attester
+from registry.features.appconfig.rollout.check_confirmations import AskedChecks, ConfirmChecks
 from registry.state.base import ReadOptions
 from support.access.configured import get, release
 from support.access.guarded import ROOT, Guarded

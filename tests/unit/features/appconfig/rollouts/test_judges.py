@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS
 from registry.errors import Unavailable
-from registry.features.appconfig.files.policy import DEFAULT_TERMS
-from registry.features.appconfig.rollouts.deciding import Advance, Judgement, Stopwatch, decide
-from registry.features.appconfig.rollouts.judging import Answers, Question
-from registry.features.appconfig.rollouts.records import BAKING, Rollout
+from registry.features.appconfig.rollout.decisions import Advance, Judgement, Stopwatch, decide
+from registry.features.appconfig.rollout.judges import Answers, Question
+from registry.features.appconfig.rollout.records import BAKING, Rollout
 from registry.hooks import StepVerdict
 from registry.plugins import judges
 from support.access.guarded import guarded_agent

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from registry.features.appconfig.rollouts import leader
+from registry.features.appconfig.rollout import leader_task
 from support.access.guarded import ROOT, Guarded
 from support.agents.programs import BAD, GOOD, LASTING, Program, fleet_of
 from support.inputs import release_api
@@ -44,7 +44,9 @@ def have_seen(programs: list[Program], name: str) -> int:
 
 def slow_clock() -> AbstractContextManager[object]:
     """The leader's clock gains 1 ms per reading, so that a stall cannot use up `SHORT`."""
-    return patch.object(leader, "_monotonic_ms", itertools.count(leader._monotonic_ms()).__next__)
+    return patch.object(
+        leader_task, "_monotonic_ms", itertools.count(leader_task._monotonic_ms()).__next__
+    )
 
 
 async def reported(agent: Guarded, number: int) -> None:
@@ -132,10 +134,10 @@ async def test_programs_that_restart_do_so_one_at_a_time(agent: Guarded) -> None
 
 
 async def test_a_bug_in_one_rollout_does_not_stop_another(agent: Guarded) -> None:
-    run = leader._Attendant.run
+    run = leader_task._Attendant.run
     attended: set[str] = set()
 
-    async def failing_for_job(attendant: leader._Attendant, *arguments: Any) -> None:
+    async def failing_for_job(attendant: leader_task._Attendant, *arguments: Any) -> None:
         attended.add(attendant._app)
         if attendant._app == "job":
             raise LookupError("planted")
@@ -144,7 +146,7 @@ async def test_a_bug_in_one_rollout_does_not_stop_another(agent: Guarded) -> Non
     async with fleet_of(agent, FILES) as fleet:
         await fleet.start(2)
         await fleet.start(1, "job")
-        with patch.object(leader._Attendant, "run", failing_for_job):
+        with patch.object(leader_task._Attendant, "run", failing_for_job):
             files = adding("new: true", "job/default")
             await fleet.apply(files, GOOD)
             await until(lambda: "job" in attended)

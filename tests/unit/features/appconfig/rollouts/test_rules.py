@@ -9,21 +9,21 @@ import pytest
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.files.policy import DEFAULT_TERMS, Terms
-from registry.features.appconfig.releases.applying import ApplyRelease, Prepared
-from registry.features.appconfig.rollouts.commands import (
+from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS, Terms
+from registry.features.appconfig.rollout.check_confirmations import ConfirmChecks
+from registry.features.appconfig.rollout.commands import (
     ApproveRelease,
     PauseRollout,
     ResumeRollout,
 )
-from registry.features.appconfig.rollouts.confirmations import ConfirmChecks
-from registry.features.appconfig.rollouts.deciding import Judgement, Stopwatch
-from registry.features.appconfig.rollouts.leader import next_command
-from registry.features.appconfig.rollouts.planning import with_first_state
-from registry.features.appconfig.rollouts.records import Rollout
-from registry.features.appconfig.rollouts.schemas import instance_object
-from registry.features.appconfig.rollouts.storage import attended_rollout, last_rollout, trials_of
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.rollout.decisions import Judgement, Stopwatch
+from registry.features.appconfig.rollout.leader_task import next_command
+from registry.features.appconfig.rollout.records import Rollout
+from registry.features.appconfig.rollout.schemas import instance_object
+from registry.features.appconfig.rollout.step_plan import with_first_state
+from registry.features.appconfig.rollout.storage import attended_rollout, last_rollout, trials_of
+from registry.features.appconfig.serve.sources_query import ReadSources
+from registry.features.appconfig.store.apply_release import ApplyRelease, Prepared
 from registry.state.catalog.commands import Deregister, Register
 from registry.values.catalog import (
     CRITICAL,

@@ -11,8 +11,8 @@ import pytest_asyncio
 
 from registry.agent.views.view import Views
 from registry.errors import OverLimit
-from registry.features.appconfig.serving import reading
-from registry.features.appconfig.serving.query import ReadSources
+from registry.features.appconfig.serve import agent_reads
+from registry.features.appconfig.serve.sources_query import ReadSources
 from registry.http.cache.coalesced_read import CoalescedRead
 from registry.http.dispatch import pipeline
 from registry.runtime.sandbox import in_sandbox
@@ -35,7 +35,7 @@ WEB = {
 @pytest_asyncio.fixture(loop_scope="module")
 async def agent(shared_agent: Guarded, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Guarded]:
     """It sends no reports, whose wait for instances would count as a blocking read."""
-    monkeypatch.setattr(reading, "_report", lambda *_: None)
+    monkeypatch.setattr(agent_reads, "_report", lambda *_: None)
     await release(shared_agent, WEB)
     yield shared_agent
     await shared_agent.ok("PUT release/apply", body={"Remove": "default", "Force": True})
@@ -60,7 +60,7 @@ def renderings(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """The style of each job that a read has given to the sandbox."""
     jobs: list[object] = []
     monkeypatch.setattr(
-        reading, "in_sandbox", lambda *given: jobs.append(given[-1]) or in_sandbox(*given)
+        agent_reads, "in_sandbox", lambda *given: jobs.append(given[-1]) or in_sandbox(*given)
     )
     return jobs
 
@@ -120,7 +120,7 @@ async def test_a_rendering_may_take_most_of_the_budget(
     renderings: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise each request renders the largest configurations again, also each that waits."""
-    monkeypatch.setattr(reading, "CACHE_BYTES_MAX", 40_000)
+    monkeypatch.setattr(agent_reads, "CACHE_BYTES_MAX", 40_000)
     async with guarded_agent() as agent:
         await release(agent, {"web/default.yaml": f"a: {'x' * 30_000}"})
         for target in ("web", "web", "web?profile=none&instance=any"):
@@ -139,8 +139,8 @@ async def test_the_error_of_a_killed_child_is_kept_for_a_time(
         raise OverLimit("it needs too much time")
 
     await override(agent, "kept", str(kept_s))
-    monkeypatch.setattr(reading, "in_sandbox", killed)
-    monkeypatch.setattr(reading, "FAILURE_KEPT_S", kept_s)
+    monkeypatch.setattr(agent_reads, "in_sandbox", killed)
+    monkeypatch.setattr(agent_reads, "FAILURE_KEPT_S", kept_s)
     answers = [await get(agent, "web") for _ in range(3)]
     assert {(each.status_code, each.text) for each in answers} == {(422, "it needs too much time")}
     assert len(calls) == jobs
@@ -248,7 +248,7 @@ async def test_a_read_starts_again_if_its_secret_is_purged(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = await override(agent, "db.name", "first", Secret=True)
-    revealed = reading.Renderer._revealed
+    revealed = agent_reads.Renderer._revealed
 
     async def after_a_change(*arguments: Any) -> Any:
         monkeypatch.undo()
@@ -257,7 +257,7 @@ async def test_a_read_starts_again_if_its_secret_is_purged(
         await agent.ok(f"PUT release/purge/{first['Number']}")
         return await revealed(*arguments)
 
-    monkeypatch.setattr(reading.Renderer, "_revealed", after_a_change)
+    monkeypatch.setattr(agent_reads.Renderer, "_revealed", after_a_change)
     assert (await agent.ok("GET appconfig/web"))["db"] == {"name": "second", "host": "new"}
 
 

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from registry.features.appconfig.serving.query import ReadSources
-from registry.features.appconfig.serving.recording import Notice, StoreReports
-from registry.features.appconfig.serving.status import ReleaseStatus
-from registry.features.appconfig.store.reports import REPORTERS, REPORTS
+from registry.features.appconfig.serve.report_command import Notice, StoreReports
+from registry.features.appconfig.serve.sources_query import ReadSources
+from registry.features.appconfig.serve.status import ReleaseStatus
+from registry.features.appconfig.tables.reports import REPORTERS, REPORTS
 from registry.state.catalog.commands import Deregister, Register
 from registry.values.catalog import Service
 from support.agents.state import Replica, newest_replica

@@ -10,9 +10,9 @@ import httpx
 import pytest
 
 from registry.errors import NoLeader
-from registry.features.appconfig.serving import reporting
-from registry.features.appconfig.serving.recording import APPLICATIONS_MAX, StoreReports
-from registry.features.appconfig.serving.reporting import Outbox
+from registry.features.appconfig.serve import report_outbox
+from registry.features.appconfig.serve.report_command import APPLICATIONS_MAX, StoreReports
+from registry.features.appconfig.serve.report_outbox import Outbox
 from registry.state.base import Refused
 from support.access.configured import after, client_of, get, release
 from support.access.guarded import AS_ROOT, ROOT, Guarded
@@ -27,8 +27,8 @@ def files(pool: int, services: str = "front") -> dict[str, str]:
 
 @pytest.fixture
 def agent_options(monkeypatch: pytest.MonkeyPatch) -> Options:
-    monkeypatch.setattr(reporting, "LINGER_S", 0)
-    monkeypatch.setattr(reporting, "KEPT_MAX", 48)
+    monkeypatch.setattr(report_outbox, "LINGER_S", 0)
+    monkeypatch.setattr(report_outbox, "KEPT_MAX", 48)
     return {"prepare": lambda agent: release(agent, files(1))}
 
 
@@ -265,7 +265,7 @@ async def test_a_request_ends_although_each_write_is_refused(
     agent: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(StoreReports, "apply", lambda *_: Refused("no"))
-    monkeypatch.setattr(reporting, "retry_pause_s", lambda *_: 0)
+    monkeypatch.setattr(report_outbox, "retry_pause_s", lambda *_: 0)
     await register(agent, "w1")
     assert "the servers refuse the report" in (await put(agent, "w1")).text
 
@@ -296,7 +296,7 @@ async def test_repeated_reads_follow_only_with_an_index(
     """Without one, they may be the starts of a program that reads only once."""
     await register(agent, "w1")
     for now_s in range(0, 30, 5):
-        monkeypatch.setattr(reporting, "time", Mock(monotonic=Mock(return_value=now_s)))
+        monkeypatch.setattr(report_outbox, "time", Mock(monotonic=Mock(return_value=now_s)))
         assert await pool(agent, f"instance=w1&{parameter}") == 1
         assert await follows(agent) == expected
 
@@ -305,7 +305,7 @@ async def test_repeated_reads_follow_only_with_an_index(
 async def test_a_rejection_counts_for_its_own_release(
     agent: Guarded, names_it: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("registry.features.appconfig.rollouts.deciding.STABLE_MS", 100)
+    monkeypatch.setattr("registry.features.appconfig.rollout.decisions.STABLE_MS", 100)
     await register(agent, "w1")
     await put(agent, "w1")
     for number in (2, 3):
@@ -359,7 +359,7 @@ async def test_a_report_waits_for_a_limited_time(
 
     def later(outbox: Outbox) -> None:
         for entry in outbox._entries.values():
-            entry.made_s -= reporting.KEPT_S * (entry.notice.instance == "old")
+            entry.made_s -= report_outbox.KEPT_S * (entry.notice.instance == "old")
         expire(outbox)
 
     monkeypatch.setattr(Outbox, "_expire", later)
@@ -372,7 +372,7 @@ async def test_a_report_waits_for_a_limited_time(
 async def test_a_token_with_many_reports_displaces_only_its_own(agent: Guarded) -> None:
     hostile = await agent.token(key=":read", service=":write")
     await get(agent, "web?instance=quiet")
-    for number in range(reporting.KEPT_MAX + 1):
+    for number in range(report_outbox.KEPT_MAX + 1):
         assert await agent.status(f"GET appconfig/web?instance=h{number}", hostile) == 200
     for instance in ("h0", "quiet", "h9"):
         await register(agent, instance)

@@ -1,0 +1,1 @@
+"""Validates and compares the revisions of one application. Start at `revision.py`."""

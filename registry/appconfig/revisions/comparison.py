@@ -1,0 +1,370 @@
+"""Merges and validates one application before and after a release.
+
+The functions run in the sandbox, and only there import parsers.
+"""
+
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cache, lru_cache
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.appconfig.documents.sources import Source
+from registry.appconfig.files.profile_selection import DEFAULT, Content, FileLevels
+from registry.appconfig.files.rollout_strategy import EACH_PROFILE
+from registry.appconfig.revisions.profile_refusals import approved_sets
+from registry.appconfig.revisions.revision import Override, Profiles, Revision, label_of
+from registry.errors import InvalidInput
+from registry.values.fields.levels import Since
+
+if TYPE_CHECKING:
+    from registry.appconfig.documents.configuration import Configuration, Setting
+
+#: The size limit for the list of changes in a plan. A change to a shared file is listed, and
+#: counted, once for each application and profile that it affects.
+CHANGES_BYTES_MAX: Final = 2 << 20
+_ROW_BYTES: Final = 64
+#: The most errors, and the most warnings, that are listed for one application.
+ERRORS_MAX: Final = 10
+#: Instances report their active profiles. At most this many distinct sets of profiles are compared
+#: for one application; the configuration of any further set is assumed to have changed.
+REPORTED_MAX: Final = 64
+#: Enough for one set of profiles: the old and the new revision, each with and without overrides.
+_MERGES_KEPT: Final = 4
+
+
+class Case(msgspec.Struct, frozen=True):
+    """All that is needed to compare two revisions of an application."""
+
+    app: str
+    old: Revision
+    new: Revision
+    objects: dict[str, bytes]  # the compressed documents and schemas of both revisions
+    secrets: dict[str, str] = {}  # id -> plain value of each new secret, for schema validation
+    reported: list[Profiles] = []  # the sets of profiles that the application's instances run with
+    withdrawn: dict[int, tuple[int, ...]] = {}  # unused; a field that was sent must stay
+    exempt: Annotated[tuple[bool, bool] | None, Since(4)] = None  # unused too
+    levels: Annotated[FileLevels | None, Since(5)] = None  # unused too
+
+
+class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The change of one setting. A value is JSON, empty for a secret, or None if absent."""
+
+    application: str  # "" if the change is listed for a file instead of an application
+    path: str  # the changed file, if `application` is ""
+    profile: str  # "default" for a change without a profile
+    name: str
+    old: bytes | None
+    new: bytes | None
+
+
+class Comparison(msgspec.Struct):
+    room_bytes: int  # the space left for further changes; negative if some are left out
+    changes: list[Change] = []
+    #: Problems that the release adds. `override_errors` appear only with the overrides applied.
+    errors: list[str] = []
+    override_errors: list[str] = []
+    warnings: list[str] = []
+    emptied: list[str] = []  # the profiles whose configuration the new files leave empty
+    #: "PROFILE NAME" -> new value in the files, for each changed setting that an override hides.
+    hidden: dict[str, bytes | None] = {}
+    changed: list[Profiles] = []
+    unchanged: list[Profiles] = []
+
+
+def needed_objects(*revisions: Revision) -> set[str]:
+    """Return the digests of the documents and schemas needed to merge and validate `revisions`."""
+    schemas = {file.digest for each in revisions for file in each.content.schemas}
+    return schemas | {layer.digest for each in revisions for layer in each.content.layers}
+
+
+def size_bytes_of(change: Change) -> int:
+    return _ROW_BYTES + len(msgspec.msgpack.encode(change))
+
+
+class Result(NamedTuple):
+    """The configuration that is served for one set of profiles."""
+
+    configuration: Configuration
+    files: dict[str, str]  # name -> digest of each file that is served unparsed
+    error: str  # why the sources cannot be merged
+    is_served: bool
+
+    @property
+    def identity(self) -> object:
+        return self.configuration.digest, self.files, bool(self.error), self.is_served
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.configuration.nodes or self.files)
+
+    def values(self) -> dict[str, object]:
+        """Map each setting to its encoded value, and each unparsed file to its digest."""
+        settings = self.configuration.settings()
+        values: dict[str, object] = {name: each.identity for name, each in settings.items()}
+        return values | {f"\0{name}": digest for name, digest in self.files.items()}
+
+
+class Merger:
+    """Merges revisions from the objects of a case."""
+
+    def __init__(self, case: Case) -> None:
+        from registry.appconfig.documents.configuration import merge
+
+        self._secrets = case.secrets
+        self._merge = lru_cache(_MERGES_KEPT)(merge)
+        self.read = cache(lambda digest: zlib.decompress(case.objects[digest]))
+        self._of_files: dict[tuple[Content, Profiles], Result] = {}
+
+    def files_alone(self, revision: Revision, profiles: Profiles) -> Result:
+        key = revision.content, profiles
+        if (found := self._of_files.get(key)) is None:
+            found = self._of_files[key] = self.result(Revision(revision.content), profiles)
+        return found
+
+    def sources(self, revision: Revision, profiles: Profiles) -> list[Source]:
+        """Return what is merged for these profiles, with the values of new secrets."""
+        found = revision.sources(profiles, self.read)
+        return [replace(each, value=self._secrets.get(each.secret, each.value)) for each in found]
+
+    def result(self, revision: Revision, profiles: Profiles) -> Result:
+        is_served = bool(revision.content.files)
+        files = {name: it.digest for name, it in revision.content.whole_files(profiles).items()}
+        try:
+            return Result(
+                self._merge(tuple(self.sources(revision, profiles))), files, "", is_served
+            )
+        except InvalidInput as error:
+            return Result(self._merge(()), files, str(error), is_served)
+
+    def problems(self, revision: Revision, result: Result) -> list[str]:
+        """Return the merge error of a configuration, or else its schema errors."""
+        from registry.appconfig.documents.schema_violations import violations
+
+        if result.error:
+            return [result.error]
+        found = []
+        for file in revision.content.schemas:
+            try:
+                errors = violations(self.read(file.digest), result.configuration)
+                found += [f"does not match {file.path}: {each}" for each in errors]
+            except InvalidInput as error:
+                found.append(f"{file.path} is not a schema: {error}")
+        return found
+
+    def file_value(self, revision: Revision, profiles: Profiles, name: str) -> bytes | None:
+        """Return a setting's JSON value in the files, ignoring overrides; None if it has none."""
+        from registry.appconfig.documents.layers import ABSENT
+        from registry.appconfig.documents.values import json_of
+
+        with suppress(InvalidInput):
+            value = self.files_alone(revision, profiles).configuration.layers.find(name)
+            return None if value is ABSENT else json_of(value)
+        return None
+
+
+def configurations(revision: Revision) -> list[Profiles]:
+    """Return the profile sets to check: each profile alone, and the empty set.
+
+    The empty set is left out if there are profiles but no default layer.
+    """
+    if not revision.content.files:
+        return []
+    single: list[Profiles] = [(name,) for name in revision.profiles]
+    return [(), *single] if revision.content.select(()) or not single else single
+
+
+def _combinations(case: Case) -> list[Profiles]:
+    """The sets of profiles that activate a changed document, such as "eu & prod"."""
+    old, new = ({it for it in each.content.layers if it.needs} for each in (case.old, case.new))
+    names = (sorted({each.profile, *each.needs} - {"", DEFAULT}) for each in old ^ new)
+    return sorted({tuple(each) for each in names if len(each) > 1})
+
+
+def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
+    """Return the profile sets, each of at most one profile, that an override applies to."""
+    if not override.profile:
+        return [(), *((name,) for name in revision.profiles)]
+    names = override.profile, *revision.content.activators(override.profile)
+    return [(name,) if name else () for name in names]
+
+
+def readers_with(
+    revision: Revision, override: Override, reported: list[Profiles]
+) -> list[Profiles]:
+    """Return the sets of profiles that an override applies to, with the reported sets."""
+    own = (each for each in reported if override.profile in revision.content.positions(each))
+    return list(dict.fromkeys((*_readers_of(revision, override), *own)))
+
+
+def compare(case: Case, room_bytes: int) -> Comparison:
+    """Compare the old and new revision for each set of profiles. Return changes and new errors."""
+    merger = Merger(case)
+    found = Comparison(room_bytes)
+    validated = configurations(case.new)
+    listed = dict.fromkeys((*validated, *configurations(case.old), *_combinations(case)))
+    for profiles in listed | dict.fromkeys([(), *case.reported]):
+        if _inputs(case.old, profiles) == _inputs(case.new, profiles):
+            found.unchanged.append(profiles)
+            continue
+        old = merger.result(case.old, profiles)
+        new = merger.result(case.new, profiles)
+        changes = _changed_settings(old.configuration, new.configuration)
+        first = list(islice(changes, 1))  # it spares the digests
+        is_changed = bool(first) or old.identity != new.identity
+        (found.changed if is_changed else found.unchanged).append(profiles)
+        if is_changed and (profiles in listed or len(profiles) > 1):
+            _add_changes(found, case.app, profiles, chain(first, changes))
+        if is_changed and profiles in listed and _is_emptied(merger, case, profiles, new):
+            found.emptied.append(f"profile {label_of(*profiles)}")
+        if profiles in validated:
+            _add_problems(found, merger, case, profiles, (old, new))
+            found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
+    found.hidden = dict(_hidden_changes(merger, case))
+    for texts in found.errors, found.override_errors, found.warnings:
+        del texts[ERRORS_MAX:]
+    return found
+
+
+def _inputs(revision: Revision, profiles: Profiles) -> object:
+    """Return all that the configuration of these profiles and its problems depend on."""
+    content = revision.content
+    whole = content.whole_files(profiles)
+    return revision.select(profiles), whole, content.schemas, bool(content.files)
+
+
+def _is_emptied(merger: Merger, case: Case, profiles: Profiles, new: Result) -> bool:
+    """Whether the new files alone give these profiles nothing, although the old files did."""
+    sources = new.configuration.sources
+    has_values = any(sources[each.layer].document for each in new.configuration.nodes)
+    if has_values or case.old.content == case.new.content:
+        return False
+    before, after = (merger.files_alone(it, profiles) for it in (case.old, case.new))
+    return after.is_empty and not before.is_empty
+
+
+def _changed_settings(
+    old: Configuration, new: Configuration
+) -> Iterator[tuple[str, Setting | None, Setting | None]]:
+    for name, before, after in new.differences(old):
+        first = old.setting(before) if before else None
+        second = new.setting(after) if after else None
+        if (first and first.identity) != (second and second.identity):
+            yield name, first, second
+
+
+def _add_changes(
+    found: Comparison,
+    app: str,
+    profiles: Profiles,
+    changes: Iterable[tuple[str, Setting | None, Setting | None]],
+) -> None:
+    for name, first, second in changes:
+        change = Change(app, "", label_of(*profiles), name, _shown(first), _shown(second))
+        found.room_bytes -= size_bytes_of(change)
+        if found.room_bytes < 0:
+            return
+        found.changes.append(change)
+
+
+def _shown(setting: Setting | None) -> bytes | None:
+    return None if setting is None else b"" if setting.is_secret else setting.json
+
+
+def _add_problems(
+    found: Comparison,
+    merger: Merger,
+    case: Case,
+    profiles: Profiles,
+    results: tuple[Result, Result],
+) -> None:
+    """Add to `found` the merge and schema errors that the old revision did not have.
+
+    Existing errors are tolerated, so that an application can be repaired step by step.
+    """
+    old, new = results
+    if not (problems := merger.problems(case.new, new)):
+        return
+    known = merger.problems(case.old, old) if case.old.content.files else []
+    of_files = merger.problems(case.new, merger.files_alone(case.new, profiles))
+    for each in (it for it in problems if it not in known):
+        texts = found.errors if new.error or each in of_files else found.override_errors
+        texts.append(f"profile {label_of(*profiles)}: {each}")
+
+
+def _override_warnings(profiles: Profiles, old: Configuration, new: Configuration) -> Iterator[str]:
+    from registry.appconfig.documents.configuration import displaced
+
+    where = f"in the profile {label_of(*profiles)}"
+    for name in displaced(old, new):
+        yield f"{where}, the override of {name} now applies to another item of its list"
+
+
+def _hidden_changes(merger: Merger, case: Case) -> Iterator[tuple[str, bytes | None]]:
+    before, after = case.old.content, case.new.content
+    has_other_files = cache(lambda profiles: before.select(profiles) != after.select(profiles))
+    for each in (it for it in case.new.overrides if not it.secret):
+        for profiles in filter(has_other_files, _readers_of(case.new, each)):
+            old, new = (merger.file_value(it, profiles, each.name) for it in (case.old, case.new))
+            if old != new:
+                yield f"{label_of(each.profile)} {each.name}", new
+                break
+
+
+def file_values(case: Case) -> list[bytes | None]:
+    """For each override of the new revision, return the value in the files that it replaces."""
+    merger = Merger(case)
+
+    def value(override: Override) -> bytes | None:
+        readers = _readers_of(case.new, override)
+        values = (merger.file_value(case.new, each, override.name) for each in readers)
+        return next(filter(None, values), None)
+
+    return list(map(value, case.new.overrides))
+
+
+def needs_approval(case: Case) -> bool:
+    """Whether the release changes the approval policy, or a configuration that it protects.
+
+    `case.reported` has the further sets of profiles that it protects.
+    """
+    policy = case.new.content.approval
+    merger = Merger(case)
+    if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
+        return True
+    listed = dict.fromkeys((*approved_sets(case.new.content), *case.reported))
+
+    def guarded(revision: Revision, profiles: Profiles) -> object:
+        # Include hidden secrets, and the values that secrets hide. A rollback needs no approval,
+        # and combines the present secrets with earlier files and overrides.
+        active = revision.content.positions(profiles)
+        secrets = {it.secret for it in revision.overrides if it.secret and it.profile in active}
+        plain = replace(revision, overrides=tuple(it for it in revision.overrides if not it.secret))
+        return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
+
+    return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
+
+
+def differs(case: Case) -> bool:
+    """Whether the files' values or the plain overrides differ for a reported set of profiles.
+
+    Without reports, any profile counts.
+    """
+    merger = Merger(case)
+
+    def seen(revision: Revision, profiles: Profiles) -> object:
+        active = revision.content.positions(profiles)
+        plain = (it for it in revision.overrides if not it.secret and it.profile in active)
+        files = merger.files_alone(revision, profiles)
+        return files.identity, {each.target: each.value for each in plain}
+
+    return any(seen(case.old, each) != seen(case.new, each) for each in profiles_to_compare(case))
+
+
+def profiles_to_compare(case: Case) -> Iterable[Profiles]:
+    possible = {(), *configurations(case.old), *configurations(case.new), *_combinations(case)}
+    return case.reported or possible

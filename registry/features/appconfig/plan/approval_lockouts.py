@@ -1,0 +1,72 @@
+"""Refuses an approval policy that would guard nothing, or lock out a running instance."""
+
+from collections.abc import Iterator
+from itertools import chain
+
+from registry.appconfig.files.profile_selection import DEFAULT, MANIFEST
+from registry.appconfig.files.rollout_strategy import EACH_PROFILE
+from registry.appconfig.files.tree import Tree
+from registry.appconfig.revisions.profile_refusals import (
+    approval_line,
+    entry_for,
+    is_unlisted,
+    used_profiles,
+)
+from registry.appconfig.revisions.revision import Profiles, Revision
+from registry.errors import InvalidInput
+from registry.features.appconfig.plan.draft import AppDraft
+from registry.features.appconfig.rollout.fleet import reported_profiles
+from registry.features.appconfig.tables.served_releases import current_of, revision_of
+from registry.spelling import closest_name, did_you_mean
+from registry.storage.store import Reader
+
+
+def validate_approved_names(tree: Tree, drafts: list[AppDraft], reader: Reader) -> None:
+    """Raise `InvalidInput` if `approval` names a profile that nothing in the repository has."""
+    if not any(approval for _, approval in tree.policies.values()):
+        return
+    entries = (it for each in drafts for it in tree.content_of(each.app).approval)
+    unknown = {name for each in entries for name in each.split(",")}
+    unknown -= {EACH_PROFILE, DEFAULT, *tree.profiles}
+    for names in _profiles_of_applications(tree, drafts, reader) if unknown else ():
+        if not (unknown := unknown - names):
+            break
+    if unknown:
+        name = min(unknown)
+        hint = did_you_mean(closest_name(name, tree.profiles)) or "."
+        raise InvalidInput(
+            f"{MANIFEST}: `approval` names the profile {name[:128]!r}, which no file, secret or "
+            f"instance has, so it would guard nothing{hint} If the name is right, list it under "
+            "`profiles`"
+        )
+
+
+def _profiles_of_applications(
+    tree: Tree, drafts: list[AppDraft], reader: Reader
+) -> Iterator[set[str]]:
+    """With `-app`, the tree has no text of the other applications' files, so use what is served."""
+    drafted = {each.app: each for each in drafts}
+    for app in dict.fromkeys((*drafted, *tree.applications)):
+        if draft := drafted.get(app):
+            revision = Revision(tree.content_of(app), draft.base.overrides)
+        else:
+            revision = revision_of(reader, current_of(reader, app))
+        yield used_profiles(revision).union(chain.from_iterable(reported_profiles(reader, app)))
+
+
+def locked_out_entries(draft: AppDraft, new: Revision, reader: Reader) -> dict[Profiles, str]:
+    """Return the entry that `approval` lacks for each set of profiles that only `new` refuses."""
+    return {
+        profiles: entry_for(new, profiles)
+        for profiles in (reported_profiles(reader, draft.app) if new.content.approval else ())
+        if is_unlisted(new, profiles)
+        and not (is_unlisted(draft.old, profiles) and is_unlisted(draft.base, profiles))
+    }
+
+
+def lockout_text(new: Revision, entries: dict[Profiles, str]) -> str:
+    line = approval_line((*new.content.approval, *entries.values()))
+    return (
+        f"a running instance would be refused, because it combines a guarded profile with others "
+        f"({min(entries.values())}). Write `{line}` in {MANIFEST}"
+    )

@@ -1,0 +1,419 @@
+"""Works out what a release request would change (a `Draft`), and checks its permissions."""
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import PurePosixPath
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import Permissions
+from registry.appconfig import uploads
+from registry.appconfig.files.profile_selection import (
+    MANIFEST,
+    Content,
+    is_name,
+    validate_name,
+)
+from registry.appconfig.files.tree import ANY, Released, Tree
+from registry.appconfig.revisions import comparison
+from registry.appconfig.revisions.revision import EMPTY, Revision
+from registry.characters import is_printable
+from registry.errors import InvalidInput, NotFound, PermissionDenied
+from registry.features.appconfig.plan.approval_lockouts import validate_approved_names
+from registry.features.appconfig.plan.draft import AppDraft, Draft
+from registry.features.appconfig.proposal import Plan, Proposal
+from registry.features.appconfig.rollout.fleet import instances_of_application, profiles_in_use
+from registry.features.appconfig.rollout.last_rollback import last_setback, trials_in
+from registry.features.appconfig.store.apply_release import Rejection
+from registry.features.appconfig.store.ownership import Ownership, has_instances, named_in
+from registry.features.appconfig.tables.commits import last_commit
+from registry.features.appconfig.tables.edits import Edit
+from registry.features.appconfig.tables.objects import (
+    Stored,
+    get_revision,
+    get_tree,
+    packed_object,
+)
+from registry.features.appconfig.tables.permissions import (
+    claim_prefix,
+    may_list,
+    may_read_claims,
+    may_read_folder,
+    signature_of,
+    validate_reader,
+    validate_rollback,
+)
+from registry.features.appconfig.tables.repositories import get_repository, head_of, owned_claims
+from registry.features.appconfig.tables.served_releases import (
+    current_of,
+    known_applications,
+)
+from registry.features.appconfig.tables.spring_permissions import may_read_revisions
+from registry.runtime.background import in_background
+from registry.runtime.sandbox import in_sandbox
+from registry.state.acl.declarations import validate_stored
+from registry.state.level import state_level
+from registry.storage.store import Reader, Snapshot
+from registry.storage.throttled import ThrottledReader
+from registry.values.text.quote import first_few
+
+REPOSITORY_CHARACTERS_MAX: Final = 256
+_LOSSES_SHOWN_MAX: Final = 20
+#: The default repository name, for a directory without a given name or a git remote.
+UNNAMED: Final = "default"
+
+
+class Conflict(Exception):
+    """The proposal claims an application that belongs to another repository."""
+
+
+@dataclass(slots=True)
+class Attempt:
+    """One attempt to prepare a proposal, based on one snapshot of the state."""
+
+    proposal: Proposal
+    snapshot: Snapshot
+    tenant: str  # the caller whose quota in the sandbox is used
+    permissions: Permissions
+    is_dry_run: bool  # a dry run needs only read access
+    draft: Draft = field(default_factory=Draft)
+    plan: Plan = field(default_factory=Plan)
+    sender: str = ""  # such as "plugin:git"
+    caller: str = ""  # the name that a hold shows, if the token has one
+    message: str = ""  # the reason that the caller has given
+    dequeued: int = 0  # the number of the queued release that the leader plans afresh
+    pieces: Sequence[bytes] = ()  # what must precede the prepared release in the log
+
+    @property
+    def has_level_7(self) -> bool:
+        """False while an upgrade from 0.14 is open. Rules that need new fields wait until then."""
+        return state_level(self.snapshot) >= 7
+
+    @property
+    def has_level_8(self) -> bool:
+        """False while an upgrade from 0.15 is open."""
+        return state_level(self.snapshot) >= 8
+
+    async def read[T](self, read: Callable[..., T], *args: Any) -> T:
+        """Call `read(*args, reader)` in the background."""
+        return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
+
+    def validate_right(self, claims: Collection[str]) -> None:
+        """Raise `PermissionDenied` unless the token may release these applications or claims."""
+        for prefix in map(claim_prefix, claims):
+            if not self.is_dry_run:
+                self.permissions.validate("key", prefix, "write-tree")
+            validate_reader(self.permissions, prefix)
+
+    def validate_stored_right(self, claims: Collection[str]) -> None:
+        """Like `validate_right`, for names that come from the state and not from the request.
+
+        The error does not reveal a name that the token may not read.
+        """
+        for each in claims:
+            validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
+        self.validate_right(claims)
+
+    async def differs(self, draft: AppDraft, old: Revision, new: Revision) -> bool:
+        """Whether two revisions differ for the profiles that the application's instances use."""
+        if old == new or old.content.errors or new.content.errors:
+            return old != new
+        case = await self.read(self.case_in_use, draft, old, new)
+        return await in_sandbox(self.tenant, comparison.differs, case)
+
+    def case_in_use(
+        self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
+    ) -> comparison.Case:
+        """Return the two revisions with the profiles that the application's instances use."""
+        used = profiles_in_use(draft.current, reader)
+        if used:  # bad files may have made the only instance of a profile deregister
+            tried = (it.instance for it in trials_in(last_setback(draft.app, reader), reader))
+            used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
+        reported = used if len(used) <= comparison.REPORTED_MAX else []
+        return replace(self.draft.case(draft.app, old, new, reader), reported=reported)
+
+    def may_show(self, draft: AppDraft, reader: Reader) -> bool:
+        """Whether the plan may show the application's files and values."""
+        revisions = draft.old, draft.base, draft.new or draft.old
+        return may_read_revisions(self.permissions, draft.current, revisions, reader)
+
+    def validate_rollback_right(self, app: str) -> None:
+        """Raise unless the token may roll this application back, and name it in the plan."""
+        validate_name(app)
+        if not (self.is_dry_run and may_read_folder(self.permissions, app)):
+            validate_rollback(self.permissions, app)
+        self.plan.claims = [app]
+
+    def rejection(self) -> Rejection | None:
+        """Return what a rollback does to the releases that wait for approval."""
+        draft = self.draft.apps.get(self.proposal.rollback)
+        if draft is None or not self.has_level_7:
+            return None
+        name = signature_of(self.snapshot, self.permissions.accessor)
+        return Rejection(draft.app, tuple(each.number for each in draft.rejected), name)
+
+    def load(self, app: str, reader: Reader) -> AppDraft:
+        is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
+        self.draft.apps[app] = AppDraft.of(reader, app, is_immediate=is_immediate)
+        return self.draft.apps[app]
+
+
+# Files
+
+
+async def draft_files(attempt: Attempt) -> dict[str, str]:
+    """Fill `attempt.draft` from uploaded files. Return a description of each file's role, by path.
+
+    Returns early, with `plan.missing` set, if the client must first send more files.
+    """
+    upload = attempt.proposal.upload
+    only = attempt.proposal.only
+    plan = attempt.plan
+    released = await attempt.read(_released, attempt.proposal.repository)
+    unsent = await in_sandbox(attempt.tenant, uploads.unsent, upload, only, released)
+    stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
+    plan.missing = [path for path, digest in unsent.items() if digest not in stored]
+    if plan.missing:
+        return {}
+    parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, released)
+    if not attempt.has_level_8 and any(terms.exclude for terms, _ in parsed.tree.policies.values()):
+        raise InvalidInput(
+            f"{MANIFEST}: `exclude` needs a finished upgrade. Until then, only the services that "
+            "the manifest names take part in rollouts"
+        )
+    attempt.draft.objects = {digest: Stored(packed) for digest, packed in parsed.objects.items()}
+    plan.warnings += parsed.warnings
+    head = await attempt.read(lambda reader: last_commit(reader, attempt.proposal.repository))
+    attempt.draft.is_by_hand = head is not None and head.plugin != attempt.sender
+    tree = parsed.tree if attempt.has_level_7 else replace(parsed.tree, listed_profiles=())
+    await attempt.read(_take_some if only else _take_all, attempt, tree)
+    await attempt.read(validate_approved_names, parsed.tree, list(attempt.draft.apps.values()))
+    return parsed.meanings
+
+
+def _released(repository: str, reader: Reader) -> Released:
+    """Look at the repository's last full release, or else at its releases with -app."""
+    if get_repository(reader, repository).head:
+        head = head_of(reader, repository)
+        return Released(is_spring=True) if head.is_spring else Released.outside_spring(head.places)
+    own = (each for each in known_applications(reader) if each.repository == repository)
+    contents = [get_revision(reader, each.revision).content for each in own]
+    if any(each.prefers_first_file for each in contents):
+        return Released(is_spring=True)
+    return Released.outside_spring(file for each in contents for file in each.files)
+
+
+def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:
+    """Return the requested files that the repository has and the token may read, compressed.
+
+    Other files count as missing. Knowing a digest must not let a client fetch a file, or confirm a
+    guess of its content.
+    """
+    repository = get_repository(reader, attempt.proposal.repository)
+    head = get_tree(reader, repository.tree)
+    files = list(head.files) if may_read_claims(attempt.permissions, head.claims) else []
+    for each in known_applications(reader) if digests else ():
+        if each.repository == repository.name and may_read_folder(attempt.permissions, each.app):
+            files += get_revision(reader, each.revision).content.files
+    sizes = {each.digest: each.size_bytes for each in files if each.digest in digests}
+    if sum(sizes.values()) > uploads.BYTES_MAX:
+        raise uploads.too_large(f"{uploads.BYTES_MAX >> 20} MiB")
+    return {each: packed_object(reader, each) for each in sizes}
+
+
+def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    """Draft a release of the whole directory, which replaces the repository's stored tree."""
+    draft = attempt.draft
+    plan = attempt.plan
+    old = get_repository(reader, attempt.proposal.repository)
+    asserted = set(tree.claims).difference(() if attempt.proposal.takes_over else old.claims)
+    ownership = _claim(attempt, tree.claims, asserted, reader)
+    if old.name == UNNAMED and not attempt.proposal.takes_over:
+        _validate_same_directory(draft.old_tree, tree)
+    if ANY in tree.stopped_names:
+        errors = tree.selectable("").errors or [each.error for each in tree.files if each.error]
+        raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
+    draft.tree = None if tree == draft.old_tree else tree
+    plan.same_head = 0 if draft.tree else old.head
+    plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
+    known = ownership.known_names(draft.old_tree, tree, reader)
+    named = set(named_in(tree))
+    for app in known:
+        _take_content(attempt, own := attempt.load(app, reader), tree, reader)
+        is_used = app in named or own.base.overrides or has_instances(reader, app)
+        if attempt.proposal.prunes and own.current.is_known and not is_used:
+            attempt.validate_right([app])
+            # Drop the application's own revision. Readers then get the repository's latest files.
+            own.new = EMPTY
+            own.is_removal = True
+        if own.is_removal and old.name == UNNAMED and not tree.content_of(app).files:
+            raise Conflict(
+                f"{app} may belong to another directory, because all directories without a name "
+                f"are the repository {UNNAMED}. Leave out -prune. To remove {app}, "
+                f"apply again after that with -prune -app={app}"
+            )
+    broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
+    kept = (app for app, row in ownership.rows.items() if row.keeps_valid_files)
+    for app in sorted(filter(ownership.owns, {*broken, *kept}.difference(known))):
+        _pin_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
+
+
+def _validate_same_directory(old: Tree, new: Tree) -> None:
+    """Raise `Conflict` if a second unnamed directory would replace the first.
+
+    All directories without a name share one repository. That does harm only in Spring's layout. In
+    other layouts, the applications of the first directory stay as they are.
+    """
+    first, second = (
+        {PurePosixPath(it.path).stem: it.path for it in tree.places if set(it.owners) - {ANY}}
+        for tree in (old, new)
+    )
+    if first and first.keys().isdisjoint(second) and (old.is_spring or new.is_spring):
+        raise Conflict(
+            f"the repository {UNNAMED} has other files, such as {min(first.values())}. If this is "
+            "a second directory, name it with -repository. To replace them, use -take-over"
+        )
+
+
+def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    """Draft a release for the applications in `proposal.only`. The repository's tree is kept."""
+    only = sorted(set(attempt.proposal.only))
+    name = attempt.proposal.repository
+    for app in only:
+        validate_name(app)
+    attempt.validate_right(only)
+    added = [app for app in only if current_of(reader, app).repository != name]
+    for app in (each for each in only if not tree.content_of(each).files):
+        if app in added or not attempt.proposal.prunes:
+            raise InvalidInput(f"the directory has no application {app}")
+        # Pruning would not remove the application: the last full release would still serve it.
+        if head_of(reader, name).content_of(app).files:
+            raise InvalidInput(f"the repository still has {app}: first apply without -app")
+    if added:
+        _claim(attempt, sorted({*get_repository(reader, name).claims, *added}), added, reader)
+    attempt.plan.claims = sorted({*attempt.plan.claims, *only})
+    for app in only:
+        _take_content(attempt, attempt.load(app, reader), tree, reader)
+
+
+def _claim(
+    attempt: Attempt, claims: Iterable[str], asserted: Collection[str], reader: Reader
+) -> Ownership:
+    """Record in the draft that the repository claims these application names and prefixes.
+
+    Raises `PermissionDenied`, or `Conflict` if the release would take a claim or an application
+    from another repository without -take-over.
+    """
+    draft = attempt.draft
+    claims = tuple(claims)
+    old = get_repository(reader, attempt.proposal.repository)
+    ownership = Ownership.of(old, claims, asserted, reader)
+    advised = (
+        (
+            partial(attempt.validate_stored_right, owned_claims(reader, old)),
+            "to release only your own application, add -app=NAME; "
+            "if this is another directory, name it with -repository",
+        ),
+        (
+            partial(attempt.validate_right, ownership.owned),
+            f"list the directory's applications under `applications:` in {MANIFEST}",
+        ),
+    )
+    for validate, advice in advised:
+        try:
+            validate()
+        except PermissionDenied as error:
+            text = f"{error}. A release needs the right to all that its repository claims: {advice}"
+            raise PermissionDenied(text, error.decision) from error
+    if ownership.taken and not attempt.proposal.takes_over:
+        raise Conflict(ownership.conflict_text())
+    draft.repository, draft.new_repository = old, replace(old, claims=claims)
+    draft.old_tree = get_tree(reader, old.tree)
+    draft.owned_claims, draft.claims = ownership.owned, ownership.changes
+    attempt.plan.claims = sorted({*ownership.owned, *ownership.changes})
+    attempt.plan.taken_over = sorted(ownership.taken)
+    return ownership
+
+
+def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree, reader: Reader) -> None:
+    assert draft.row is not None
+    draft.row = replace(draft.row, repository=attempt.proposal.repository)
+    content = tree.content_of(draft.app)
+    draft.edit = Edit(has_files=tree.is_claimed(draft.app))
+    if attempt.proposal.prunes and not content.files and draft.old.content.files:
+        draft.new = EMPTY
+        draft.is_removal = True
+        is_named = attempt.proposal.only and attempt.proposal.is_forced
+        if not is_named and (losses := _losses(draft, reader)):
+            draft.removal_error = (
+                f"it has {losses}, so -prune does not remove it. To remove it for good, apply "
+                f"with -prune -app={draft.app} -force"
+            )
+    elif not tree.is_claimed(draft.app):
+        if may_list(attempt.permissions, draft.app):
+            attempt.plan.unclaimed.append(draft.app)
+    elif content != draft.old.content or (
+        draft.pending and content != draft.pending_revision.content
+    ):
+        draft.new = replace(draft.old, content=content, overrides=draft.base.overrides)
+        draft.files_number = 0
+        if content.errors and not draft.current.has_row and draft.old == EMPTY:
+            draft.row = None  # store no empty revision, so that readers see the file's error
+    # The earlier permission check covered the repository's claims, which may not include this
+    # application.
+    has_obstacle = draft.queue or draft.current.held_by
+    if draft.new is not None or (has_obstacle and draft.edit.has_files):
+        attempt.validate_stored_right([draft.app])
+
+
+def _pin_or_free(attempt: Attempt, draft: AppDraft, content: Content) -> None:
+    """Pin an application to its last valid files if `content` is broken, or else free it.
+
+    This is for applications that are normally served the repository's latest files directly.
+    """
+    draft.row = None
+    if content.errors:
+        draft.new = Revision(content)
+        if draft.old.content.files:
+            draft.row = replace(
+                draft.current, repository=attempt.proposal.repository, keeps_valid_files=True
+            )
+
+
+def draft_removal(attempt: Attempt, reader: Reader) -> None:
+    """Draft the removal of a repository and its applications."""
+    name = attempt.proposal.repository
+    ownership = _claim(attempt, (), (), reader)
+    own = [app for app, row in ownership.rows.items() if row.repository == name]
+    if not (own or get_repository(reader, name).claims):
+        raise NotFound(f"there is no repository {name}: see `registry release status`")
+    attempt.validate_stored_right(own)
+    for app in own:
+        draft = attempt.load(app, reader)
+        if draft.current.keeps_valid_files:
+            draft.row = None
+        else:
+            draft.new = EMPTY
+            draft.is_removal = True
+    removed = (each for each in attempt.draft.apps.values() if each.is_removal)
+    used = [f"{each.app} has {text}" for each in removed if (text := _losses(each, reader))]
+    if used and not attempt.proposal.is_forced:
+        raise Conflict(
+            f"nothing was removed, because {first_few(used, _LOSSES_SHOWN_MAX)}. A removal cannot "
+            f"be rolled back. If you mean it, run `registry release remove {name} -force`"
+        )
+
+
+def _losses(draft: AppDraft, reader: Reader) -> str:
+    """Say what makes the removal of an application more than tidying up; "" if nothing does."""
+    is_running = bool(instances_of_application(reader, draft.current))
+    has_secrets = draft.secret_targets or any(each.secret for each in draft.old.overrides)
+    return " and ".join(["secrets"] * bool(has_secrets) + ["instances"] * is_running)
+
+
+def validate_repository(name: str) -> None:
+    if not (0 < len(name) <= REPOSITORY_CHARACTERS_MAX and is_printable(name)):
+        limit = REPOSITORY_CHARACTERS_MAX
+        raise InvalidInput(f"the name of a repository has 1 to {limit} printable characters")

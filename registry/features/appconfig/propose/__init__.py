@@ -1,0 +1,1 @@
+"""Step 1 of a release: `/v1/release/…` and `api.releases` turn a request into a `Proposal`."""

@@ -1,0 +1,274 @@
+"""The stored records of a rollout (`Rollout`) and of each instance in it (`Trial`).
+
+Each release has one rollout per application, even if the release is served at once.
+
+Each step has three phases. While it is *starting*, its instances get the release, a few at a time.
+Then it is *baking*: the instances are watched for a set time. Finally it is *confirming*: each
+instance that has served for a whole bake has to pass a check once more. A rollout in a final state
+can still have a phase: *baking* while a release without canaries is monitored, and *returning*
+while instances switch back after a rollback.
+"""
+
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from registry.api_objects import level_3
+from registry.api_objects.reasons import Cause, Reason
+from registry.api_objects.rollouts import State
+from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.revisions.revision import Profiles
+from registry.enums import OpenEnum
+from registry.features.appconfig.tables.edits import Edit
+from registry.values.catalog import PASSING, WARNING, fold
+from registry.values.fields.levels import Since
+from registry.values.health.capacity import MAINTENANCE
+
+Phase = OpenEnum[Literal["", "starting", "baking", "confirming", "returning"]]
+
+#: The health of an instance that is no longer registered, or whose agent has failed.
+GONE: Final = "gone"
+#: The health values of an instance that is serving, and of an instance that has left. All other
+#: values count as critical.
+SERVING, LEFT = (PASSING, WARNING), (GONE, MAINTENANCE)
+
+STARTING: Final = "starting"
+BAKING: Final = "baking"
+CONFIRMING: Final = "confirming"
+RETURNING: Final = "returning"
+
+#: The node and the id of an instance, in lower case.
+Place = tuple[str, str]
+
+
+class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """A service instance that uses the configuration of an application."""
+
+    app: str
+    node: str
+    id: str
+    service: str
+    profiles: Profiles | None = None  # None if the instance has sent no report
+    follows: bool = False  # whether the instance sends reports and reloads its configuration
+    has_checks: bool = False  # whether it has checks of its own
+    is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
+    is_new: bool = False  # whether it has registered since the rollout began
+    #: Whether `Trial.problem` is the output of the restart check; None if that was not recorded.
+    #: It is stored here because `Trial` has no room for a field.
+    is_restart_problem: Annotated[bool | None, Since(4)] = None
+    #: Whether it was passing when it got the release, or a release that this one has replaced.
+    was_passing: Annotated[bool, Since(5)] = False
+
+    @property
+    def place(self) -> Place:
+        return fold(self.node), fold(self.id)
+
+    @property
+    def group(self) -> tuple[str, Profiles | None]:
+        """The instance's service and profiles.
+
+        A canary represents the instances that share both.
+        """
+        return fold(self.service), self.profiles
+
+
+class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """One instance in a rollout: the release that it is given, its reports and its health."""
+
+    instance: Instance
+    number: int  # of the release
+    step: int = 0  # the step in which the instance got the release
+    taken_index: int = 0
+    has_release: bool = False  # whether the instance's last report names this release
+    has_applied: bool = False  # whether it has reported "applied", and not only fetched the release
+    error: str = ""  # why the instance has rejected the release
+    health: str = PASSING
+    is_starting: bool = False  # not yet healthy since it registered or left maintenance
+    # Whether the instance has been healthy during this step. Only then does the rollout count it as
+    # lost if it leaves.
+    has_served: bool = True
+    failures: int = 0  # how often it has turned critical
+    problem: str = ""  # a description of the instance's last failure
+    # The index at which the instance got the release, or became healthy or unhealthy.
+    changed_index: int = 0
+    #: If not 0, the rollout waits for a check of the instance that starts after this index and
+    #: passes.
+    asked_index: int = 0
+    baked_index: int = 0  # the rollout's `phase_index` when the instance completed its bake time
+    # A 16th field would change the bytes of all stored trials: msgpack's map header would grow.
+
+    @property
+    def is_serving(self) -> bool:
+        return self.health in SERVING
+
+    @property
+    def has_left(self) -> bool:
+        return self.health in LEFT
+
+    @property
+    def is_critical(self) -> bool:
+        return not (self.is_serving or self.has_left)
+
+    @property
+    def has_new_warning(self) -> bool:
+        return self.health == WARNING and self.instance.was_passing
+
+    @property
+    def has_only_restarted(self) -> bool:
+        """Whether the instance's last failure is just its restart by `appconfig exec`."""
+        is_restart = self.instance.is_restart_problem
+        return level_3.is_restart_problem(self.problem) if is_restart is None else is_restart
+
+    @property
+    def runs_release(self) -> bool:
+        """Whether the instance is healthy and has the release.
+
+        An instance that never reloads its configuration counts as having the release.
+        """
+        has_release = self.has_release or not self.instance.follows
+        return self.is_serving and has_release and not self.error
+
+    @property
+    def is_ready(self) -> bool:
+        return self.runs_release and not self.asked_index
+
+
+class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A warning that a rollout cannot fully test the release on `count` instances."""
+
+    count: int
+    reason: str  # shown as in "not fully tested for 2 instances: REASON"
+
+
+class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A planned step of a rollout. Steps without instances are left out."""
+
+    position: int  # in `Terms.steps`
+    name: str  # such as "25%"
+    count: int  # how many instances the step adds
+
+
+class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    app: str
+    number: int = 0  # the number of its release
+    state: State = State.APPLIED
+    # The two parts of `why`. They name no instance, because tokens that may not read instances see
+    # them.
+    reason: str = ""
+    cause: Annotated[Cause, Since(4)] = ""
+    state_ms: int = 0  # the wall-clock time of the last change of state
+    #: Rises with each change of the rollout and each failure of an instance. The leader's commands
+    #: are refused if they are based on an older value.
+    modify_index: int = 0
+
+    # What the release does to the application
+    revision: str = ""  # the revision's id; "" after a purge
+    files_number: int = 0  # the release from which the files of the revision come
+    former: int = 0  # the release that was current when this one was made
+    is_removal: bool = False
+    rollback_of: int = 0  # for a rollback: the release to which it returns
+    changes: tuple[int, ...] = ()  # only earlier versions set and read it
+    is_withdrawn: bool = False  # whether the release was rolled back, during the rollout or later
+    is_immediate: bool = False  # all instances get the release at once, as with `-now`
+
+    # The plan
+    after_approval: State = State.APPLIED  # the state in which it begins once approved
+    terms: Terms = Terms()  # steps and durations; no steps if the release is served at once
+    #: The sets of profiles whose configuration does not change. All other sets count as changed.
+    unchanged: tuple[Profiles, ...] = ()
+    salt: str = ""  # shuffles the order in which instances get the release
+    # The leader updates the steps and gaps as instances come and go.
+    planned_steps: tuple[Step, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+    judges: tuple[str, ...] = ()  # the plugin judges on the leader when the release was made
+
+    # The progress
+    began_index: int = 0  # the index at which the first step began
+    began_ms: int = 0
+    step: int = 0
+    phase: Phase = ""  # "" while the rollout needs no work from the leader
+    phase_index: int = 0  # the index at which the phase began
+    phase_ms: int = 0  # the wall-clock time at `phase_index`, only for display
+    open_index: int = 0  # the index since which all readers get the release; 0 until then
+    returns_to: int = 0  # during a rollback: the release to which the instances return
+    is_paused: bool = False
+    ready_ms: int = 0  # the wall-clock time at which the bake began; passed to the judges
+    #: Why it waits for a judge or, in the queue, for harmed instances.
+    wait_reason: str = msgspec.field(default="", name="held")
+
+    # Overlapping releases
+    #: What the release sets, after what it carries on from the rollouts that it has replaced.
+    edits: Annotated[tuple[Edit, ...], Since(2)] = ()
+    #: The later release that carries this release's change on, and whose result counts for both.
+    carried_by: Annotated[int, Since(2)] = 0
+    #: Whether it brings the instances nothing new, and so takes over the running rollout's step.
+    keeps_step: Annotated[bool, Since(2)] = False
+    #: Whether it takes over the running rollout's pause. Earlier versions did not always set it.
+    keeps_pause: Annotated[bool, Since(2)] = False
+    #: After `keeps_step`: the releases from this one up to `number` are the same for instances.
+    first_number: Annotated[int, Since(2)] = 0
+    #: During a rollback beneath this running rollout: release -> the one its instances switch to.
+    switches: Annotated[dict[int, int], Since(2)] = {}
+    is_queued: Annotated[bool, Since(2)] = False  # whether it is in `Current.queue`
+    is_approved: Annotated[bool, Since(2)] = False  # whether it was approved while it was queued
+
+    #: The instances that were critical at `open_index`. They get the release, but have no vote.
+    down: Annotated[tuple[Place, ...], Since(4)] = ()
+
+    #: The names of the people who have approved or rejected it. See `rights.signature_of`.
+    approved_by: Annotated[str, Since(7)] = ""
+    rejected_by: Annotated[str, Since(7)] = ""
+
+    @property
+    def why(self) -> Reason:
+        """Why the rollout has its state."""
+        if self.cause:
+            return Reason(self.cause, self.reason)
+        return level_3.reason_of(
+            self.state, self.reason, self.app, is_rolled_back=self.is_withdrawn
+        )
+
+    def in_state(self, state: State, why: Reason) -> Rollout:
+        return replace(self, state=state, cause=why.cause, reason=why.detail)
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether the release was ended before any instance could get it, as by a revert."""
+        endings = "", "rejected", "rolled-back"  # the other causes mean held or served files
+        return self.state is State.ABORTED and self.why.cause in endings and not self.began_index
+
+    @property
+    def awaits_recovery(self) -> bool:
+        """Whether its files wait in the queue for a harmed instance."""
+        return self.state is State.RUNNING and self.why.holds_files(self.state)
+
+    @property
+    def named_services(self) -> set[str]:
+        """The services whose instances take part even without a report, in lower case."""
+        return set(map(fold, (self.app, *self.terms.services)))
+
+    @property
+    def excluded_services(self) -> set[str]:
+        return set(map(fold, self.terms.exclude))
+
+    @property
+    def steps(self) -> int:
+        return len(self.terms.steps)
+
+    @property
+    def step_number(self) -> int:
+        """The number of the present step as users see it. Steps without instances do not count."""
+        return max(1, sum(each.position <= self.step for each in self.planned_steps))
+
+    @property
+    def is_last_step(self) -> bool:
+        return self.step >= self.steps - 1
+
+    @property
+    def is_open(self) -> bool:
+        return self.open_index > 0
+
+    def target_of(self, trial: Trial) -> int:
+        """Return the release that an instance will have once any rollback is complete."""
+        return self.returns_to or self.switches.get(trial.number, trial.number)
