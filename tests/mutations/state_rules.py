@@ -103,7 +103,7 @@ STATE_RULES = {
     "pending-release": Rule(
         "commands see the locks of an ended session while they are released in pieces",
         [(kv.entry_to_change, "if release is None:", "if True:")],
-        "state/test_releases.py::test_results_are_the_same_while_locks_are_being_released",
+        "state/test_lock_releases.py::test_results_are_the_same_while_locks_are_being_released",
     ),
     "pending-renewal": Rule(
         "an expiry follows an uncommitted renewal into the log",

@@ -42,6 +42,6 @@ WRITE_RULES = {
     "missing-step": Rule(
         "a leader without the feature appconfig proposes a release that it has not prepared",
         [(refusing_steps, "need.name not in names", "False")],
-        "features/appconfig/test_disabled_leader.py::test_what_the_leader_must_prepare_is_refused",
+        "features/appconfig/plan/test_disabled_leader.py::test_what_the_leader_must_prepare_is_refused",
     ),
 }

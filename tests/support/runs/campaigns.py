@@ -73,7 +73,7 @@ def _rollouts(scale: float) -> Iterator[str]:
         yield f"simulation --fleet {depth} {_new_seeds(count * scale)} --counts"
     week = "--script tests/simulation/fleets/overlaps.py::week --servers 1 --engine raft"
     yield f"simulation {week} {_new_seeds(300 * scale)} --counts"
-    yield from _tests("tests/unit/features/appconfig/test_approval.py")(scale)
+    yield from _tests("tests/unit/features/appconfig/plan/test_approval.py")(scale)
 
 
 def _discovery(scale: float) -> Iterator[str]:

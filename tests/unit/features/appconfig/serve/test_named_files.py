@@ -391,3 +391,13 @@ async def test_consuls_parameters_and_cache_busters_are_still_ignored(routes: Ro
     for name in names.split():
         found = await get(routes.agent, f"web?profile=prod&{name}")
         assert (found.status_code, found.json()) == (200, {"a": 2}), name
+
+
+async def test_a_profile_of_another_folder_guards_a_files_variant(agent):
+    names = "nginx.conf", "nginx-prod.conf", "prod/nginx.conf", "nginx-old.conf", "why-prod.txt"
+    files = {f"web/{name}": name for name in names}
+    await apply(agent, files | {"web/default.yaml": "", "jobs/prod.yaml": "a: 1"})
+    dev = await agent.token(key="config/web/default/:read config/web/profile/dev/:read")
+    prod = await agent.token(key="config/web/default/:read config/web/profile/prod/:read")
+    for token, wanted in (dev, [200, 403, 403, 200, 200]), (prod, [200] * 5):
+        assert [await agent.status(f"GET appconfig/web?file={it}", token) for it in names] == wanted
