@@ -1,9 +1,6 @@
-"""Parses, merges, validates and writes configurations.
+"""Parses, merges, validates and writes values.
 
-    file --parsing--> Document --merging--> Configuration --writing--> bytes
+    file --parser--> Document --layers--> Configuration --writer--> bytes
 
-All functions are pure. They do not limit their own cost, so a server calls them only in
-`registry.runtime.sandbox`. They raise `InvalidInput`, whose text never quotes a value. Start with
-`registry/appconfig/documents/values.py` and `registry/appconfig/documents/names.py`, which have the
-data model. Only `registry/appconfig/documents/sources.py` may be used on the event loop.
+Start with `values.py` and `names.py`, which have the data model. No error quotes a value.
 """

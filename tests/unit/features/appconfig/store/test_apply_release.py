@@ -63,7 +63,7 @@ def object_count(replica: Replica) -> int:
 
 
 def test_the_manual_has_the_table_of_states() -> None:
-    page = (Path(__file__).parents[4] / "registry/docs/config-reference.md").read_text()
+    page = (Path(__file__).parents[5] / "registry/docs/config-reference.md").read_text()
     for old, following in TRANSITIONS.items():
         names = ", ".join(f"`{each}`" for each in following if each is not old)
         assert f"| {f'`{old}`' if old else 'a new release'} | {names} |" in page
