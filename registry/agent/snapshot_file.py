@@ -51,7 +51,7 @@ _TEXT_BYTES_MAX = 1 << 20
 #: Temporary files up to this size are kept in memory.
 _SPOOL_BYTES_MAX = 8 << 20
 
-_PIECE_BYTES = 256 << 10
+_CHUNK_BYTES = 256 << 10
 
 #: How much of a finished file is read from disk at a time.
 _PART_BYTES = 1 << 20
@@ -291,7 +291,7 @@ def _dry_run_restore(state: IO[bytes], throttle: Throttle) -> None:
 
     def pairs() -> Iterator[tuple[bytes, bytes]]:
         state.seek(0)
-        return throttle.through(read_dump(pieces(state)))
+        return throttle.through(read_dump(chunks(state)))
 
     with _temporary_store(pairs()) as store:
         if any(a != b for a, b in zip_longest(pairs(), store.scan(STATE, STATE_STOP))):
@@ -322,15 +322,15 @@ def unpack_archive(archive: IO[bytes], state: IO[bytes], throttle: Throttle) -> 
 
 def _validate_state(state: IO[bytes], throttle: Throttle, content: Content) -> None:
     rows = RowReader(SCHEMA.modules)
-    for key, value in rows.validate_rows(throttle.through(read_dump(pieces(state)))):
+    for key, value in rows.validate_rows(throttle.through(read_dump(chunks(state)))):
         content.keys.add(key, value)
         if key == IDENTITY_KEY:
             content.identity = msgspec.msgpack.decode(value, type=ClusterIdentity)
 
 
-def pieces(file: IO[bytes]) -> Iterator[bytes]:
-    while piece := file.read(_PIECE_BYTES):
-        yield piece
+def chunks(file: IO[bytes]) -> Iterator[bytes]:
+    while chunk := file.read(_CHUNK_BYTES):
+        yield chunk
 
 
 def _members(
@@ -355,7 +355,7 @@ def _members(
                 content = tar.extractfile(entry)
                 assert content is not None, "a regular file has content"
                 target = state if is_state else io.BytesIO()
-                _, sums[entry.name] = _copy(pieces(content), target, throttle)
+                _, sums[entry.name] = _copy(chunks(content), target, throttle)
                 if isinstance(target, io.BytesIO):
                     texts[entry.name] = target.getvalue()
     except TAR_ERRORS as error:

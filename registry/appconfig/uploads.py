@@ -113,7 +113,7 @@ def parse(
 
     `stored` supplies the files that the client did not send, as digest -> compressed content.
     """
-    from registry.appconfig.files.tree_builder import read_directory
+    from registry.appconfig.files.tree_builder import build_tree
 
     upload, paths = _wanted(packed, only, released)
     files = upload.files | {
@@ -124,7 +124,7 @@ def parse(
     # With `only`, other applications' files are neither sent nor released. Use empty placeholders.
     if only:
         files = dict.fromkeys(paths, b"") | files
-    found = read_directory(files, paths, upload.unreadable, released=released)
+    found = build_tree(files, paths, upload.unreadable, released=released)
     raw = {each.digest: files[each.path] for each in found.tree.files} | found.documents
     objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
     return Parsed(found.tree, objects, found.meanings, found.warnings)

@@ -20,7 +20,7 @@ DUMP_LIMIT_S: Final = 600.0
 
 #: A fetched dump is buffered in memory up to this size, and in a temporary file beyond it.
 _SPOOL_BYTES_MAX = 8 << 20
-_PIECE_BYTES = 256 << 10
+_CHUNK_BYTES = 256 << 10
 
 
 class DumpOpened(msgspec.Struct, frozen=True, array_like=True):
@@ -74,8 +74,8 @@ async def _fetch(call: Call[StateDump], target: CallTarget) -> StateDump:
     file: IO[bytes] = tempfile.SpooledTemporaryFile(_SPOOL_BYTES_MAX)  # noqa: SIM115
     try:
         try:
-            while piece := await target.call(DUMP_NEXT, handle):
-                await asyncio.to_thread(file.write, piece)
+            while chunk := await target.call(DUMP_NEXT, handle):
+                await asyncio.to_thread(file.write, chunk)
         finally:
             with suppress(RegistryError):  # the dump also closes with the connection
                 await target.call(DUMP_CLOSE, handle)
@@ -83,5 +83,5 @@ async def _fetch(call: Call[StateDump], target: CallTarget) -> StateDump:
         file.close()
         raise
     file.seek(0)
-    pieces = iter(lambda: file.read(_PIECE_BYTES), b"")
-    return StateDump(opened.index, opened.term, pieces, file.close, opened.stale)
+    chunks = iter(lambda: file.read(_CHUNK_BYTES), b"")
+    return StateDump(opened.index, opened.term, chunks, file.close, opened.stale)

@@ -80,7 +80,7 @@ class EngineDescription(msgspec.Struct, frozen=True, kw_only=True):
 class ExternalLog(Protocol):
     """One named log in an engine. Entries are bytes, at the positions 1, 2, 3, …
 
-    Beside its entries, a log has *items*: named values, such as the pieces of a snapshot. Their
+    Beside its entries, a log has *items*: named values, such as the chunks of a snapshot. Their
     keys consist of lower-case letters, digits and "-./".
 
     All calls but `wait` must be linearizable among all servers, and durable when they return. They

@@ -216,7 +216,7 @@ class HeartbeatReply(Message, tag="heartbeat-reply", frozen=True, kw_only=True):
 
 
 class SnapshotChunk(Message, tag="snapshot", frozen=True, kw_only=True):
-    """One piece of a snapshot, at `offset`. The driver sends, receives and assembles the pieces.
+    """One chunk of a snapshot, at `offset`. The driver sends, receives and assembles the chunks.
     The core sees a chunk only without its data, as a sign that the leader is alive."""
 
     meta: SnapshotMeta

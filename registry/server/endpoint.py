@@ -51,7 +51,7 @@ from registry.values.sizes import limits
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4
 
-#: A dump is closed if its next piece is not requested within this time. The client of a relayed
+#: A dump is closed if its next chunk is not requested within this time. The client of a relayed
 #: dump may be dead, while the connection from the relaying server stays open.
 DUMP_IDLE_S = 60.0
 
@@ -110,7 +110,7 @@ def _refuse_extension(code: int, data: bytes) -> NoReturn:
 
 
 class _OpenDump:
-    """A state dump that threads read piece by piece. Closing is deferred while a read runs."""
+    """A state dump that threads read chunk by chunk. Closing is deferred while a read runs."""
 
     def __init__(self, dump: StateDump, on_idle: Callable[[], None]) -> None:
         self._dump = dump
@@ -119,7 +119,7 @@ class _OpenDump:
         self._timer = self._start_timer()
 
     async def next(self) -> bytes:
-        """The next piece; empty at the end."""
+        """The next chunk; empty at the end."""
         if self._reading is not None and not self._reading.done():
             raise RemoteProtocolError("one piece of a snapshot at a time")
         self._timer.cancel()
@@ -267,7 +267,7 @@ class ServerCalls:
         return encode(StaleDumpOpened(*opened, dump.stale) if dump.stale else DumpOpened(*opened))
 
     async def next_of_dump(self, caller: RemoteClient, body: bytes, token: str = "") -> bytes:
-        """The next piece of a state dump; empty at the end."""
+        """The next chunk of a state dump; empty at the end."""
         dump = self._dumps.get(caller, {}).get(decode(body, DumpHandle).handle)
         if dump is None:
             raise NotFound("this snapshot is not open any more")

@@ -34,7 +34,7 @@ _MEMTABLE_BYTES: Final = 16 * _MIB
 def needed_bytes(state_bytes: int, store_bytes: int) -> int:
     """Estimate the free space that restoring a dump of `state_bytes` takes at its peak.
 
-    The dump is stored three times: in the log, as pieces, and as the new state. Meanwhile RocksDB
+    The dump is stored three times: in the log, as chunks, and as the new state. Meanwhile RocksDB
     merges the first two copies with its old files, and deletes the input only afterwards. It may
     also rewrite the new state in one merge, however large that is.
     """

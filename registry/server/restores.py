@@ -2,7 +2,7 @@
 
 `registry.state.backup.restore` describes all steps. The leader reads every row of the staged state
 before it proposes the switch, so that no server gets a state that it cannot use. It also drops the
-pieces of an abandoned restore.
+chunks of an abandoned restore.
 """
 
 import asyncio
@@ -17,11 +17,11 @@ from registry.runtime.background import in_background
 from registry.runtime.tasks import is_set_within
 from registry.state.backup.dump import BadDump
 from registry.state.backup.restore import (
+    CHUNK_BYTES,
     CONFLICT,
-    PIECE_BYTES,
     TOPIC,
     DropRestore,
-    StagePiece,
+    StageChunk,
     SwitchState,
     chained,
     restore_progress,
@@ -39,12 +39,12 @@ logger = logging.getLogger("registry.server.restores")
 async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
     """Replace the replicated state by a dump, through the `write` of any agent or server.
 
-    Only one piece is in progress at a time, so that a restore never fills the queues of the log.
+    Only one chunk is in progress at a time, so that a restore never fills the queues of the log.
     """
     digest = b""
     number = 0
-    while data := await asyncio.to_thread(dump.read, PIECE_BYTES):
-        refused = await write(StagePiece(number=number, data=data))
+    while data := await asyncio.to_thread(dump.read, CHUNK_BYTES):
+        refused = await write(StageChunk(number=number, data=data))
         if refused is not None:
             return refused
         digest = chained(digest, data)
@@ -52,7 +52,7 @@ async def replace_state(write: WriteCommand, dump: IO[bytes]) -> Refused | None:
     return await write(SwitchState(digest=digest))
 
 
-#: A restore is dropped if its next piece does not arrive within this time.
+#: A restore is dropped if its next chunk does not arrive within this time.
 ABANDONED_S: Final = 600.0
 
 #: Commands can follow a restore before the leader has raised the level again. Levels 5 and 6 lack

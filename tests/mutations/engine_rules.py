@@ -52,9 +52,9 @@ ENGINE_RULES = {
         Seed(0, "--seconds 10 --servers 3 --engine etcd"),
     ),
     "late-manifest": Rule(
-        "the leader deletes the pieces of a manifest that may still arrive",
+        "the leader deletes the chunks of a manifest that may still arrive",
         [(EngineCompaction._publish, "suppress(EngineUnavailable)", "suppress()")],
-        "server/test_engine_snapshots.py::test_a_manifest_that_arrives_late_finds_its_pieces",
+        "server/test_engine_snapshots.py::test_a_manifest_that_arrives_late_finds_its_chunks",
     ),
     "cut-off": Rule(
         "a leader that reaches only the engine stays, and marks the other agents as failed",

@@ -38,11 +38,11 @@ RESTORE_RULES = {
         Seed(0, "--seconds 15 --faults wrong_rows"),
     ),
     "restore-pieces": Rule(
-        "the pieces of a restore are the frames of its dump, which end only after a record",
+        "the chunks of a restore are the frames of its dump, which end only after a record",
         [
             (
                 replace_state,
-                "dump.read, PIECE_BYTES",
+                "dump.read, CHUNK_BYTES",
                 "lambda: dump.readline() if not number else "
                 "(head := dump.read(8)) + dump.read(int.from_bytes(head[:4]))",
             )

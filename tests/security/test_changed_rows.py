@@ -12,7 +12,7 @@ from registry.errors import Rejected
 from registry.features.appconfig.plan.draft_files import Attempt
 from registry.features.appconfig.rollout.commands import ApproveRelease, PauseRollout
 from registry.features.appconfig.store.apply_release import ApplyRelease
-from registry.features.appconfig.tables.served_releases import current_of, revision_of
+from registry.features.appconfig.tables.served_releases import revision_of, served_release_of
 from registry.raft.messages import Entry, EntryKind
 from registry.state.acl.declarations import any_token, servers_only
 from registry.state.acl.rechecked import Rechecked
@@ -75,7 +75,7 @@ def random_history(seed: int, checked: set[type[Command]]) -> Iterator[str]:
         if index % 20 == 0:
             check = Check(check_id="c1", name="check", node="n1", service_id="s1")
             command = FailCheck(node="n1", check=check, now_ms=command.now_ms)
-        elif index % 20 == 10 and (number := current_of(machine.reader, "web").rollout):
+        elif index % 20 == 10 and (number := served_release_of(machine.reader, "web").rollout):
             # A random approval rarely names a release that waits.
             command = ApproveRelease(number=number, applications=("web",), now_ms=command.now_ms)
         sent = command.command if isinstance(command, Rechecked) else command
@@ -156,7 +156,7 @@ async def first_fault_of_releases(seed: int, monkeypatch: pytest.MonkeyPatch) ->
     def served(tx: Transaction) -> list[object]:
         """A name that is not known has no row, so its result is compared too."""
         others = (app for app in APPLICATIONS if not app.startswith(team))
-        return [revision_of(tx, current_of(tx, app)) for app in others]
+        return [revision_of(tx, served_release_of(tx, app)) for app in others]
 
     def watched(command: ApplyRelease, tx: Transaction) -> Any:
         old = rows_of(tx)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import InvalidInput
@@ -229,8 +229,12 @@ async def test_the_server_port_takes_no_invalid_terms_and_no_prepared_release(
     await apply(agent, WEB)
     await apply(agent, WEB | {"web/dev.yaml": "a: 4"})
     token = await agent.token(key="=config/web/rollback:write")
-    invalid = Terms(steps=("junk",)), Terms(steps=("1",)), Terms(services=("a" * 999,))
-    commands = [ApplyRelease(proposal=Proposal(rollback="web", terms=each)) for each in invalid]
+    invalid = (
+        RolloutStrategy(steps=("junk",)),
+        RolloutStrategy(steps=("1",)),
+        RolloutStrategy(services=("a" * 999,)),
+    )
+    commands = [ApplyRelease(proposal=Proposal(rollback="web", strategy=each)) for each in invalid]
     async with agent.rpc() as rpc:
         for command in (*commands, release_of({"web": {"a": "evil"}})):
             with pytest.raises(InvalidInput):

@@ -11,7 +11,7 @@ from registry.appconfig.documents.values import Dialect, FileFormat
 from registry.appconfig.documents.yaml_format import syntax_error
 from registry.appconfig.files.paths import validate_path
 from registry.appconfig.files.profile_selection import MANIFEST, validate_name
-from registry.appconfig.files.rollout_strategy import EACH_PROFILE, Terms
+from registry.appconfig.files.rollout_strategy import EACH_PROFILE, RolloutStrategy
 from registry.errors import InvalidInput
 from registry.values.text.file_text import file_text
 from registry.values.text.hazards import validate_intact
@@ -65,9 +65,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     approval: bool | Annotated[tuple[_Text, ...], msgspec.Meta(max_length=100)] | None = None
 
     @property
-    def terms(self) -> Terms:
+    def strategy(self) -> RolloutStrategy:
         """The parsed steps and durations. Raises `InvalidInput` if they are invalid."""
-        return Terms.parse(
+        return RolloutStrategy.parse(
             self.steps, self.bake, self.grace, self.timeout, self.services, self.exclude
         )
 
@@ -77,8 +77,8 @@ class Policies(Policy, frozen=True, kw_only=True):
 
     applications: dict[_Text, Policy] = {}
 
-    def terms_of(self, owner: str) -> Terms:
-        return self.applications.get(owner, self).terms.over(self.terms)
+    def strategy_of(self, owner: str) -> RolloutStrategy:
+        return self.applications.get(owner, self).strategy.over(self.strategy)
 
     def approval_of(self, owner: str) -> tuple[str, ...]:
         own = self.applications.get(owner, self).approval

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.appconfig.files.paths import Role
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.errors import InvalidInput
 from registry.values.fields.levels import Since
 
@@ -29,7 +29,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,127}")
 
 
 class FileLevels(msgspec.Struct, frozen=True):
-    """The type of an unused field of `Case`, which servers send to other agents."""
+    """The type of an unused field of `RevisionPair`, which servers send to other agents."""
 
     old: int
     new: int
@@ -70,7 +70,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     files: tuple[File, ...] = ()
     layers: tuple[Layer, ...] = ()
-    terms: Terms = Terms()  # the steps and durations of the application's rollouts
+    strategy: RolloutStrategy = msgspec.field(default=RolloutStrategy(), name="terms")
     approval: tuple[str, ...] = ()  # the profiles whose changes need approval
     # If several active profiles have a file of the requested name, the first profile wins, as in
     # Spring.

@@ -19,7 +19,7 @@ _DURATION_MS_MAX: Final = 24 * 3_600_000
 _STEP: Final = re.compile(r"[1-9][0-9]{0,5}|[1-9][0-9]?%|(?:tag|zone|id):[^\0- ]{1,256}")
 
 
-class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class RolloutStrategy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The steps and times of a rollout. An empty field is not set."""
 
     steps: tuple[str, ...] = ()  # such as ("1", "25%", "all"); the last step is always "all"
@@ -38,10 +38,10 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         timeout: str,
         services: Iterable[str],
         exclude: Iterable[str] = (),
-    ) -> Terms:
-        """Parse the terms from their text form. Raises `InvalidInput`."""
+    ) -> RolloutStrategy:
+        """Parse a strategy from its text form. Raises `InvalidInput`."""
         listed = ["all" if each == "100%" else each for each in steps]
-        terms = cls(
+        strategy = cls(
             steps=(*listed, "all") if listed and listed[-1] != "all" else tuple(listed),
             bake_ms=_milliseconds("bake", bake),
             grace_ms=_milliseconds("grace", grace),
@@ -49,8 +49,8 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             services=tuple(services),
             exclude=tuple(exclude),
         )
-        terms.validate()
-        return terms
+        strategy.validate()
+        return strategy
 
     def validate(self) -> None:
         for step in self.steps[:-1]:
@@ -73,13 +73,15 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         ):
             raise InvalidInput("bake, grace and timeout must be between 1ms and 24h")
 
-    def over(self, lower: Terms) -> Terms:
-        """Return these terms, with the unset fields taken from `lower`."""
+    def over(self, lower: RolloutStrategy) -> RolloutStrategy:
+        """Return this strategy, with the unset fields taken from `lower`."""
         names = self.__struct_fields__
-        return Terms(**{name: getattr(self, name) or getattr(lower, name) for name in names})
+        return RolloutStrategy(
+            **{name: getattr(self, name) or getattr(lower, name) for name in names}
+        )
 
 
-DEFAULT_TERMS: Final = Terms(
+DEFAULT_STRATEGY: Final = RolloutStrategy(
     steps=("1", "25%", "all"), bake_ms=120_000, grace_ms=30_000, timeout_ms=120_000
 )
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from registry.appconfig.files.paths import Place, stem_of
 from registry.appconfig.files.profile_conditions import ALWAYS, Condition, joined_groups
 from registry.appconfig.files.profile_selection import DEFAULT, Content, File, Layer
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.errors import InvalidInput
 from registry.values.fields.levels import Since
 
@@ -51,8 +51,8 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, dict=T
     places: tuple[Place, ...] = ()  # the uses of all files, lowest precedence first
     #: For each application, the indexes of its `places`. The key "" applies to all applications.
     positions: dict[str, tuple[int, ...]] = {}
-    #: The rollout terms and the approval policy of each application. The key "" is the default.
-    policies: dict[str, tuple[Terms, tuple[str, ...]]] = {}
+    #: The rollout strategy and the approval policy of each application. The key "" is the default.
+    policies: dict[str, tuple[RolloutStrategy, tuple[str, ...]]] = {}
     listed_profiles: Annotated[tuple[str, ...], Since(7)] = ()  # `profiles` of the manifest
 
     @property
@@ -102,11 +102,13 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, dict=T
         # this application's content.
         ranks = {rank: at for at, rank in enumerate(sorted({each.rank for each in layers}))}
         files = map(self._file, [*places, *(place for place, _ in steps)])
-        terms, approval = self.policies.get(name) or self.policies.get("", (Terms(), ()))
+        strategy, approval = self.policies.get(name) or self.policies.get(
+            "", (RolloutStrategy(), ())
+        )
         return Content(
             files=tuple(dict.fromkeys(files)),
             layers=tuple(replace(each, rank=ranks[each.rank]) for each in layers),
-            terms=terms,
+            strategy=strategy,
             approval=approval,
             prefers_first_file=self.is_spring,
             groups=tuple(groups.items()),

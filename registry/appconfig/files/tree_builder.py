@@ -57,7 +57,7 @@ _NEVER_MISSED: Final = re.compile(r"/(\.git|\.ds_store|readme|licen[sc]e|changel
 _KEY_SUFFIXES: Final = (".jks", ".jceks", ".keystore", ".p12", ".pfx", ".pem", ".key")
 
 
-class Directory(msgspec.Struct, frozen=True):
+class ParsedFiles(msgspec.Struct, frozen=True):
     tree: Tree
     documents: dict[str, bytes]  # digest -> encoded `Document`
     meanings: dict[str, str]  # path -> its description in the plan, such as "web: schema"
@@ -91,13 +91,13 @@ def _like_manifest(paths: list[str], manifest: Manifest) -> list[str]:
     return sorted(set(similar).intersection(without_ignored(paths, manifest.ignore)))
 
 
-def read_directory(
+def build_tree(
     files: dict[str, bytes],
     paths: Sequence[str] = (),
     unreadable: Mapping[str, str] | None = None,
     *,
     released: Released = UNRELEASED,
-) -> Directory:
+) -> ParsedFiles:
     """Parse the files into a tree. `paths` may also list files that were not sent.
 
     Raises `InvalidInput` if the directory as a whole is invalid. A file that cannot be parsed
@@ -126,7 +126,7 @@ def read_directory(
     if rest := warnings[WARNINGS_MAX:]:
         warnings[WARNINGS_MAX:] = [f"{len(rest)} more warnings are not shown"]
     documents = {it: parser.documents[it] for it in tree.parts if it in parser.documents}
-    return Directory(tree, documents, meanings, warnings)
+    return ParsedFiles(tree, documents, meanings, warnings)
 
 
 def _checked(place: Place, parser: Parser, is_spring: bool) -> Place:
@@ -197,7 +197,7 @@ def _tree(
         places=tuple(places),
         positions={name: tuple(each) for name, each in positions.items()},
         policies={
-            name: (rollout.terms_of(name), rollout.approval_of(name))
+            name: (rollout.strategy_of(name), rollout.approval_of(name))
             for name in ("", *rollout.applications)
         },
         listed_profiles=tuple(sorted(set(manifest.profiles))),

@@ -37,7 +37,7 @@ REPORTED_MAX: Final = 64
 _MERGES_KEPT: Final = 4
 
 
-class Case(msgspec.Struct, frozen=True):
+class RevisionPair(msgspec.Struct, frozen=True):
     """All that is needed to compare two revisions of an application."""
 
     app: str
@@ -112,12 +112,12 @@ class Result(NamedTuple):
 class Merger:
     """Merges revisions from the objects of a case."""
 
-    def __init__(self, case: Case) -> None:
+    def __init__(self, pair: RevisionPair) -> None:
         from registry.appconfig.documents.configuration import merge
 
-        self._secrets = case.secrets
+        self._secrets = pair.secrets
         self._merge = lru_cache(_MERGES_KEPT)(merge)
-        self.read = cache(lambda digest: zlib.decompress(case.objects[digest]))
+        self.read = cache(lambda digest: zlib.decompress(pair.objects[digest]))
         self._of_files: dict[tuple[Content, Profiles], Result] = {}
 
     def files_alone(self, revision: Revision, profiles: Profiles) -> Result:
@@ -178,9 +178,9 @@ def configurations(revision: Revision) -> list[Profiles]:
     return [(), *single] if revision.content.select(()) or not single else single
 
 
-def _combinations(case: Case) -> list[Profiles]:
+def _combinations(pair: RevisionPair) -> list[Profiles]:
     """The sets of profiles that activate a changed document, such as "eu & prod"."""
-    old, new = ({it for it in each.content.layers if it.needs} for each in (case.old, case.new))
+    old, new = ({it for it in each.content.layers if it.needs} for each in (pair.old, pair.new))
     names = (sorted({each.profile, *each.needs} - {"", DEFAULT}) for each in old ^ new)
     return sorted({tuple(each) for each in names if len(each) > 1})
 
@@ -201,30 +201,30 @@ def readers_with(
     return list(dict.fromkeys((*_readers_of(revision, override), *own)))
 
 
-def compare(case: Case, room_bytes: int) -> Comparison:
+def compare(pair: RevisionPair, room_bytes: int) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
-    merger = Merger(case)
+    merger = Merger(pair)
     found = Comparison(room_bytes)
-    validated = configurations(case.new)
-    listed = dict.fromkeys((*validated, *configurations(case.old), *_combinations(case)))
-    for profiles in listed | dict.fromkeys([(), *case.reported]):
-        if _inputs(case.old, profiles) == _inputs(case.new, profiles):
+    validated = configurations(pair.new)
+    listed = dict.fromkeys((*validated, *configurations(pair.old), *_combinations(pair)))
+    for profiles in listed | dict.fromkeys([(), *pair.reported]):
+        if _inputs(pair.old, profiles) == _inputs(pair.new, profiles):
             found.unchanged.append(profiles)
             continue
-        old = merger.result(case.old, profiles)
-        new = merger.result(case.new, profiles)
+        old = merger.result(pair.old, profiles)
+        new = merger.result(pair.new, profiles)
         changes = _changed_settings(old.configuration, new.configuration)
         first = list(islice(changes, 1))  # it spares the digests
         is_changed = bool(first) or old.identity != new.identity
         (found.changed if is_changed else found.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
-            _add_changes(found, case.app, profiles, chain(first, changes))
-        if is_changed and profiles in listed and _is_emptied(merger, case, profiles, new):
+            _add_changes(found, pair.app, profiles, chain(first, changes))
+        if is_changed and profiles in listed and _is_emptied(merger, pair, profiles, new):
             found.emptied.append(f"profile {label_of(*profiles)}")
         if profiles in validated:
-            _add_problems(found, merger, case, profiles, (old, new))
+            _add_problems(found, merger, pair, profiles, (old, new))
             found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
-    found.hidden = dict(_hidden_changes(merger, case))
+    found.hidden = dict(_hidden_changes(merger, pair))
     for texts in found.errors, found.override_errors, found.warnings:
         del texts[ERRORS_MAX:]
     return found
@@ -237,13 +237,13 @@ def _inputs(revision: Revision, profiles: Profiles) -> object:
     return revision.select(profiles), whole, content.schemas, bool(content.files)
 
 
-def _is_emptied(merger: Merger, case: Case, profiles: Profiles, new: Result) -> bool:
+def _is_emptied(merger: Merger, pair: RevisionPair, profiles: Profiles, new: Result) -> bool:
     """Whether the new files alone give these profiles nothing, although the old files did."""
     sources = new.configuration.sources
     has_values = any(sources[each.layer].document for each in new.configuration.nodes)
-    if has_values or case.old.content == case.new.content:
+    if has_values or pair.old.content == pair.new.content:
         return False
-    before, after = (merger.files_alone(it, profiles) for it in (case.old, case.new))
+    before, after = (merger.files_alone(it, profiles) for it in (pair.old, pair.new))
     return after.is_empty and not before.is_empty
 
 
@@ -278,7 +278,7 @@ def _shown(setting: Setting | None) -> bytes | None:
 def _add_problems(
     found: Comparison,
     merger: Merger,
-    case: Case,
+    pair: RevisionPair,
     profiles: Profiles,
     results: tuple[Result, Result],
 ) -> None:
@@ -287,10 +287,10 @@ def _add_problems(
     Existing errors are tolerated, so that an application can be repaired step by step.
     """
     old, new = results
-    if not (problems := merger.problems(case.new, new)):
+    if not (problems := merger.problems(pair.new, new)):
         return
-    known = merger.problems(case.old, old) if case.old.content.files else []
-    of_files = merger.problems(case.new, merger.files_alone(case.new, profiles))
+    known = merger.problems(pair.old, old) if pair.old.content.files else []
+    of_files = merger.problems(pair.new, merger.files_alone(pair.new, profiles))
     for each in (it for it in problems if it not in known):
         texts = found.errors if new.error or each in of_files else found.override_errors
         texts.append(f"profile {label_of(*profiles)}: {each}")
@@ -304,39 +304,39 @@ def _override_warnings(profiles: Profiles, old: Configuration, new: Configuratio
         yield f"{where}, the override of {name} now applies to another item of its list"
 
 
-def _hidden_changes(merger: Merger, case: Case) -> Iterator[tuple[str, bytes | None]]:
-    before, after = case.old.content, case.new.content
+def _hidden_changes(merger: Merger, pair: RevisionPair) -> Iterator[tuple[str, bytes | None]]:
+    before, after = pair.old.content, pair.new.content
     has_other_files = cache(lambda profiles: before.select(profiles) != after.select(profiles))
-    for each in (it for it in case.new.overrides if not it.secret):
-        for profiles in filter(has_other_files, _readers_of(case.new, each)):
-            old, new = (merger.file_value(it, profiles, each.name) for it in (case.old, case.new))
+    for each in (it for it in pair.new.overrides if not it.secret):
+        for profiles in filter(has_other_files, _readers_of(pair.new, each)):
+            old, new = (merger.file_value(it, profiles, each.name) for it in (pair.old, pair.new))
             if old != new:
                 yield f"{label_of(each.profile)} {each.name}", new
                 break
 
 
-def file_values(case: Case) -> list[bytes | None]:
+def file_values(pair: RevisionPair) -> list[bytes | None]:
     """For each override of the new revision, return the value in the files that it replaces."""
-    merger = Merger(case)
+    merger = Merger(pair)
 
     def value(override: Override) -> bytes | None:
-        readers = _readers_of(case.new, override)
-        values = (merger.file_value(case.new, each, override.name) for each in readers)
+        readers = _readers_of(pair.new, override)
+        values = (merger.file_value(pair.new, each, override.name) for each in readers)
         return next(filter(None, values), None)
 
-    return list(map(value, case.new.overrides))
+    return list(map(value, pair.new.overrides))
 
 
-def needs_approval(case: Case) -> bool:
+def needs_approval(pair: RevisionPair) -> bool:
     """Whether the release changes the approval policy, or a configuration that it protects.
 
-    `case.reported` has the further sets of profiles that it protects.
+    `pair.reported` has the further sets of profiles that it protects.
     """
-    policy = case.new.content.approval
-    merger = Merger(case)
-    if set(policy) != set(case.old.content.approval) or EACH_PROFILE in policy:
+    policy = pair.new.content.approval
+    merger = Merger(pair)
+    if set(policy) != set(pair.old.content.approval) or EACH_PROFILE in policy:
         return True
-    listed = dict.fromkeys((*approved_sets(case.new.content), *case.reported))
+    listed = dict.fromkeys((*approved_sets(pair.new.content), *pair.reported))
 
     def guarded(revision: Revision, profiles: Profiles) -> object:
         # Include hidden secrets, and the values that secrets hide. A rollback needs no approval,
@@ -346,15 +346,15 @@ def needs_approval(case: Case) -> bool:
         plain = replace(revision, overrides=tuple(it for it in revision.overrides if not it.secret))
         return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
 
-    return any(guarded(case.old, each) != guarded(case.new, each) for each in listed)
+    return any(guarded(pair.old, each) != guarded(pair.new, each) for each in listed)
 
 
-def differs(case: Case) -> bool:
+def differs(pair: RevisionPair) -> bool:
     """Whether the files' values or the plain overrides differ for a reported set of profiles.
 
     Without reports, any profile counts.
     """
-    merger = Merger(case)
+    merger = Merger(pair)
 
     def seen(revision: Revision, profiles: Profiles) -> object:
         active = revision.content.positions(profiles)
@@ -362,9 +362,9 @@ def differs(case: Case) -> bool:
         files = merger.files_alone(revision, profiles)
         return files.identity, {each.target: each.value for each in plain}
 
-    return any(seen(case.old, each) != seen(case.new, each) for each in profiles_to_compare(case))
+    return any(seen(pair.old, each) != seen(pair.new, each) for each in profiles_to_compare(pair))
 
 
-def profiles_to_compare(case: Case) -> Iterable[Profiles]:
-    possible = {(), *configurations(case.old), *configurations(case.new), *_combinations(case)}
-    return case.reported or possible
+def profiles_to_compare(pair: RevisionPair) -> Iterable[Profiles]:
+    possible = {(), *configurations(pair.old), *configurations(pair.new), *_combinations(pair)}
+    return pair.reported or possible

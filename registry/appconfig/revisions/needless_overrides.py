@@ -15,28 +15,28 @@ from functools import cache, partial
 import msgspec
 from msgspec.structs import replace
 
-from registry.appconfig.revisions.comparison import Case, Merger, Result, readers_with
+from registry.appconfig.revisions.comparison import Merger, Result, RevisionPair, readers_with
 from registry.appconfig.revisions.revision import Override, Profiles, Revision
 from registry.errors import InvalidInput
 
 _Words = tuple[str, ...]
 
 
-def without_contained(case: Case) -> Revision:
+def without_contained(pair: RevisionPair) -> Revision:
     """The new revision without the overrides that no longer change any value."""
-    merger = Merger(case)
-    wanted = cache(lambda profiles: _digest(merger.result(case.new, profiles)))
+    merger = Merger(pair)
+    wanted = cache(lambda profiles: _digest(merger.result(pair.new, profiles)))
 
     def is_same(readers: list[Profiles], revision: Revision) -> bool:
         return all(_digest(merger.result(revision, each)) == wanted(each) for each in readers)
 
-    kept = case.new
+    kept = pair.new
     plain = [each for each in kept.overrides if not each.secret]
     # Try the overrides for all profiles first. While one of them remains, an override for a single
     # profile may be needed even though it equals the value in the files.
     for profile in sorted({each.profile for each in plain}):
         group = [each for each in plain if each.profile == profile]
-        readers = readers_with(kept, group[0], case.reported)
+        readers = readers_with(kept, group[0], pair.reported)
         if doubtful := _doubtful(merger, kept, group, readers):
             kept = _dropped(kept, doubtful, partial(is_same, readers))
     return kept

@@ -11,7 +11,12 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from registry.appconfig.documents.values import bare, json_of
-from registry.appconfig.revisions.comparison import Case, Merger, Result, profiles_to_compare
+from registry.appconfig.revisions.comparison import (
+    Merger,
+    Result,
+    RevisionPair,
+    profiles_to_compare,
+)
 
 _LIST_INDEX: Final = re.compile(r"\[\d+\]")
 
@@ -19,7 +24,7 @@ _LIST_INDEX: Final = re.compile(r"\[\d+\]")
 _Part = tuple[str, bytes]
 
 
-def rolled_back(earlier: Case | None, later: Case) -> list[str]:
+def rolled_back(earlier: RevisionPair | None, later: RevisionPair) -> list[str]:
     """Return the settings and whole files where the later files keep a change of the earlier ones.
 
     Both cases begin at the served files, and have the text of their whole files. Without

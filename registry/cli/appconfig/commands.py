@@ -151,7 +151,7 @@ def _supervise(
         on_failure=sidecar.reporter.rejects if instance.id and instance.follows else None,
         discovery=Restarts(instance, call["drain"] / 1e9, _say) if has_restarts else None,
         on_alive=on_alive,
-        on_trial=lambda: target.on_trial,
+        canary_release=lambda: target.canary_release,
     )
     if not call["once"]:
         following = call["settle"] / 1e9, events.put

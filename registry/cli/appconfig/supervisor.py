@@ -97,7 +97,8 @@ class Supervisor:
     `on_alive` learns of each start, and of each unwanted exit.
     `on_failure` receives "exited" and the release if the program fails during a rollout, and
     ("", 0) once it has another configuration.
-    `on_trial` returns a release under trial that the program may have without a `Changed`, or 0.
+    `canary_release` returns a release in its canary phase that the program may have without a
+    `Changed`, or 0.
 
     SIGTERM and a restart stop the program in the same way: the instance leaves `discovery`, the
     program gets `stop_signal`, and it is killed after `grace_s`.
@@ -116,7 +117,7 @@ class Supervisor:
         on_running: Callable[[Changed, bool], None] = lambda change, is_applied: None,
         on_alive: Callable[[bool], None] = lambda is_alive: None,
         on_failure: Callable[[str, int], None] | None = None,
-        on_trial: Callable[[], int] = lambda: 0,
+        canary_release: Callable[[], int] = lambda: 0,
         discovery: Discovery | None = None,
     ) -> None:
         self._words = words
@@ -131,7 +132,7 @@ class Supervisor:
         self._on_running = on_running
         self._on_alive = on_alive
         self._on_failure = on_failure
-        self._on_trial = on_trial
+        self._canary_release = canary_release
         self._ending = {*ENDING, stop_signal}
         #: The signals that were passed on to the running program, and when.
         self._passed_at: dict[int, float] = {}
@@ -181,7 +182,10 @@ class Supervisor:
                         "the program has gone into the background, so it was stopped; "
                         "make it stay in the foreground"
                     )
-                is_unchanged = self._newest is first and self._on_trial() in (0, first.release)
+                is_unchanged = self._newest is first and self._canary_release() in (
+                    0,
+                    first.release,
+                )
                 is_done = status == 0 and is_unchanged  # a job that simply finished
                 if self.is_ending or is_done or self._has_ended_on_signal(status):
                     return status
@@ -202,12 +206,12 @@ class Supervisor:
         return not self._is_stopping and any(at > since for at in self._passed_at.values())
 
     def _is_rolled_back(self, status: int) -> bool:
-        """Report a release under trial as failed, and return whether another one arrives in time.
+        """Report a canary's release as failed, and return whether another one arrives in time.
 
         The program has exited. If the sidecar exited too, the rollout would assume a scale-down,
         and try the release on the next instance.
         """
-        release = self._on_trial() or (self._newest.release if self._newest.is_canary else 0)
+        release = self._canary_release() or (self._newest.release if self._newest.is_canary else 0)
         if not (release and self._on_failure):
             return False
         deadline = time.monotonic() + ROLL_BACK_S

@@ -59,8 +59,8 @@ class Target:
     #: Whether our supervisor starts the program, and restarts it for new variables.
     starts_program: bool
     say: Callable[[str], None]
-    #: The release under trial that -reload gives the program, before our supervisor learns of it.
-    on_trial: int = 0
+    #: The release that -reload gives the program as a canary, before our supervisor learns of it.
+    canary_release: int = 0
     _variables: Mapping[str, str] | None = None  # as last installed; None before the first time
     _offered: OfferedVariables = field(default_factory=dict)  # as last installed
     _changes_left_out: tuple[str, ...] = ()
@@ -98,7 +98,7 @@ class Target:
             last_line = body.rstrip().rpartition(b"\n")[2].decode(errors="replace")
             if output.part.get("format") == "env" and last_line.startswith(LEFT_OUT):
                 self.say(last_line.removeprefix("# "))
-        self.on_trial = result.release if self.installer.reload and result.is_canary else 0
+        self.canary_release = result.release if self.installer.reload and result.is_canary else 0
         reloads = self.installer.reloads
         restarts = self.starts_program and variables != self._variables
         is_new = self.installer.install(files, variables, reloads=reloads, restarts=restarts)

@@ -27,7 +27,7 @@ from registry.runtime.tar_files import NO_ARCHIVE, READ_BYTES_MAX, TAR_ERRORS, o
 from registry.values.text.goflags import Flag, switch
 from registry.values.text.quote import quote
 
-PIECE_BYTES = READ_BYTES_MAX
+CHUNK_BYTES = READ_BYTES_MAX
 
 #: How often a restore reports its progress. Most restores finish before the first report.
 PROGRESS_INTERVAL_S = 5.0
@@ -228,13 +228,13 @@ def _read(archive: tarfile.TarFile) -> tuple[dict[str, str], dict[str, str]]:
     sums = {}
     for entry in archive:
         content = archive.extractfile(entry) if entry.isreg() else None
-        if content is None or (entry.name != "state.bin" and entry.size > PIECE_BYTES):
+        if content is None or (entry.name != "state.bin" and entry.size > CHUNK_BYTES):
             raise Corrupt(f"unexpected file {quote(entry.name[:200])} in snapshot")
         whole = hashlib.sha256()
         text = b""
-        while piece := content.read(PIECE_BYTES):
-            whole.update(piece)
+        while chunk := content.read(CHUNK_BYTES):
+            whole.update(chunk)
             if entry.name != "state.bin":
-                text += piece
+                text += chunk
         texts[entry.name], sums[entry.name] = text.decode("utf-8", "replace"), whole.hexdigest()
     return texts, sums

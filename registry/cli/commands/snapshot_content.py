@@ -19,7 +19,7 @@ from registry.app.snapshot_records import (
     read_state,
 )
 from registry.cli.command import FORMAT, CommandError, Invocation, command, fails_as, file_fails_as
-from registry.cli.commands.snapshot import CANNOT_OPEN, PIECE_BYTES, verify_file
+from registry.cli.commands.snapshot import CANNOT_OPEN, CHUNK_BYTES, verify_file
 from registry.cli.file_arguments import reading
 from registry.cli.output import print_json, table, warn
 from registry.errors import StorageError
@@ -164,7 +164,7 @@ def _state(archive: BinaryIO) -> Iterator[tuple[Iterator[SnapshotRow], ConsulRep
     with tempfile.TemporaryFile() as state:
         with file_fails_as(_UNREADABLE, tempfile.gettempdir()):
             report = read_state(archive, state)
-        yield read_rows(iter(partial(state.read, PIECE_BYTES), b"")), report
+        yield read_rows(iter(partial(state.read, CHUNK_BYTES), b"")), report
 
 
 class _Usage:

@@ -13,7 +13,7 @@ from registry.api_objects.release_plans import (
     StoppedObject,
 )
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.appconfig.revisions.comparison import Change
 from registry.appconfig.revisions.revision import Assignment
 from registry.features.appconfig.rollout.records import Gap
@@ -41,7 +41,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # the same faulty files. If False, the plan only has a warning.
     lists_earlier_stops: bool = False
     is_immediate: bool = False  # whether it skips the rollout
-    terms: Terms | None = None  # overrides the rollout terms of the manifest
+    #: Overrides the section `rollout` of the manifest.
+    strategy: RolloutStrategy | None = msgspec.field(default=None, name="terms")
     #: The application whose newest stored files are to be released.
     resumed: Annotated[str, Since(4)] = ""
     #: Whether it may do what is usually a mistake, such as bringing rolled-back values back.

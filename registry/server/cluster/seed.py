@@ -23,7 +23,7 @@ from registry.raft.shell.disk import RECOVERED, DiskLog, ServerIdentity, Trusted
 from registry.runtime.background import Unthrottled
 from registry.runtime.wall_clock import now_ms
 from registry.server.skipped_entries import log_failure
-from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
+from registry.state.backup.restore import CHUNK_BYTES, StageChunk, SwitchState, chained
 from registry.state.backup.rows import RowReader
 from registry.state.base import Command
 from registry.state.data_loss import MarkComplete
@@ -60,9 +60,9 @@ def seed_founder(store: Store, server_id: str, servers: tuple[Peer, ...], dump: 
         if (refused := machine.apply([entry])[0]) is not None:
             raise StorageError(f"the first state cannot be stored: {refused.reason}")
 
-    for number, piece in enumerate(iter(partial(dump.read, PIECE_BYTES), b"")):
-        apply(StagePiece(number=number, data=piece))
-        digest = chained(digest, piece)
+    for number, chunk in enumerate(iter(partial(dump.read, CHUNK_BYTES), b"")):
+        apply(StageChunk(number=number, data=chunk))
+        digest = chained(digest, chunk)
     read_all = machine.restores.preparation(digest, rows)
     assert read_all is not None, "no other restore can come in between"
     read_all(Unthrottled())

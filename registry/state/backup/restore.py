@@ -12,7 +12,7 @@ old for new tables. The leader prepares before it proposes the switch. The other
 when they reach it, and Raft holds back later entries meanwhile (`StateMachine.first_slow_entry`).
 Until they are done, the leader answers their stale reads.
 
-**A crash at any moment loses nothing.** The pieces are kept until the new state is in place. The
+**A crash at any moment loses nothing.** The chunks are kept until the new state is in place. The
 row `_SWITCHING` is written together with the deletion of the old state. A restart finds this row
 and repeats the switch.
 
@@ -54,8 +54,8 @@ from registry.storage.keys import STATE, encode_parts, encode_u64
 from registry.storage.store import Batch, Reader, Staged, Store
 from registry.values.fields.bounds import Unsigned
 
-#: The size of a piece, which is one log entry. Writing and replicating it takes 1 to 2 ms.
-PIECE_BYTES: Final = 256 << 10
+#: The size of a chunk, which is one log entry. Writing and replicating it takes 1 to 2 ms.
+CHUNK_BYTES: Final = 256 << 10
 
 #: Touched by every step of a restore.
 TOPIC: Final[Topic] = table_topic("restore")
@@ -64,24 +64,24 @@ TOPIC: Final[Topic] = table_topic("restore")
 # in this range are ignored.
 _RESTORE_ROWS = STATE + b"restore"
 _RESTORE_ROWS_STOP = STATE + b"restorf"
-_PIECES = STATE + encode_parts("restore-pieces")
+_CHUNKS = STATE + encode_parts("restore-pieces")
 _PROGRESS = STATE + encode_parts("restore-progress")
 _SWITCHING = STATE + encode_parts("restore-switching")
 
 _NOT_RESTORED = (_RESTORE_ROWS, APPLIED, FREEZE_KEY)
 
-PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _PIECES, _PROGRESS, INDEXES_KEY), any_row))
+PLAIN_ROWS: Final = PlainRows(dict.fromkeys((APPLIED, _CHUNKS, _PROGRESS, INDEXES_KEY), any_row))
 UNFINISHED: Final = UnfinishedRows(_RESTORE_ROWS)
 
 CONFLICT: Final = Refused("another restore came in between; nothing was restored", "conflict")
 
 
 class RestoreProgress(msgspec.Struct, frozen=True, array_like=True):
-    """How many pieces of a backup are stored so far, and their running digest (see `chained`)."""
+    """How many chunks of a backup are stored so far, and their running digest (see `chained`)."""
 
     count: int
     digest: bytes
-    at_ms: int  # when the last piece was stored
+    at_ms: int  # when the last chunk was stored
 
 
 class _Switching(msgspec.Struct, frozen=True, array_like=True):
@@ -98,9 +98,9 @@ _decode_progress = msgspec.msgpack.Decoder(RestoreProgress).decode
 _decode_switching = msgspec.msgpack.Decoder(_Switching).decode
 
 
-def chained(digest: bytes, piece: bytes) -> bytes:
-    """Extend the running digest of a restore by one piece. Start with b""."""
-    return hashlib.sha256(digest + piece).digest()
+def chained(digest: bytes, chunk: bytes) -> bytes:
+    """Extend the running digest of a restore by one chunk. Start with b""."""
+    return hashlib.sha256(digest + chunk).digest()
 
 
 def restore_progress(reader: Reader) -> RestoreProgress | None:
@@ -109,10 +109,10 @@ def restore_progress(reader: Reader) -> RestoreProgress | None:
     return None if raw is None else _decode_progress(raw)
 
 
-class StagePiece(Command[None], frozen=True, kw_only=True, tag="restore-piece"):
-    """Store one piece of a dump.
+class StageChunk(Command[None], frozen=True, kw_only=True, tag="restore-piece"):
+    """Store one chunk of a dump.
 
-    Piece 0 starts a restore and deletes the pieces of an earlier one.
+    Chunk 0 starts a restore and deletes the chunks of an earlier one.
     """
 
     number: Unsigned
@@ -125,11 +125,11 @@ class StagePiece(Command[None], frozen=True, kw_only=True, tag="restore-piece"):
     def apply(self, tx: Transaction) -> Refused | None:
         known = restore_progress(tx)
         if self.number == 0:
-            _drop_pieces(tx, known)
+            _drop_chunks(tx, known)
             known = RestoreProgress(0, b"", 0)
         if known is None or known.count != self.number:
             return CONFLICT
-        tx.put(_PIECES + encode_u64(self.number), self.data)
+        tx.put(_CHUNKS + encode_u64(self.number), self.data)
         progress = RestoreProgress(self.number + 1, chained(known.digest, self.data), tx.now_ms)
         tx.put(_PROGRESS, _encode(progress))
         tx.touch(TOPIC)
@@ -137,7 +137,7 @@ class StagePiece(Command[None], frozen=True, kw_only=True, tag="restore-piece"):
 
 
 class DropRestore(Command[None], frozen=True, kw_only=True, tag="restore-drop"):
-    """Delete the pieces of an abandoned restore, unless a new restore has started since."""
+    """Delete the chunks of an abandoned restore, unless a new restore has started since."""
 
     digest: bytes
 
@@ -148,14 +148,14 @@ class DropRestore(Command[None], frozen=True, kw_only=True, tag="restore-drop"):
     def apply(self, tx: Transaction) -> None:
         known = restore_progress(tx)
         if known is not None and known.digest == self.digest:
-            _drop_pieces(tx, known)
+            _drop_chunks(tx, known)
             tx.touch(TOPIC)
 
 
-def _drop_pieces(tx: Transaction, known: RestoreProgress | None) -> None:
+def _drop_chunks(tx: Transaction, known: RestoreProgress | None) -> None:
     if known is not None:
         for number in range(known.count):
-            tx.delete(_PIECES + encode_u64(number))
+            tx.delete(_CHUNKS + encode_u64(number))
         tx.delete(_PROGRESS)
 
 
@@ -238,7 +238,7 @@ class Restores:
         throttle: Throttle | None = None,
     ) -> None:
         """Stage the new state in the store. Without a `throttle` this never pauses."""
-        pairs = read_dump(_pieces(reader, progress.count))
+        pairs = read_dump(_chunks(reader, progress.count))
         if throttle is not None:
             pairs = throttle.through(pairs)
         if rows is not None:
@@ -287,9 +287,9 @@ class Restores:
         self._store.write(after)
 
 
-def _pieces(reader: Reader, count: int) -> Iterator[bytes]:
+def _chunks(reader: Reader, count: int) -> Iterator[bytes]:
     for number in range(count):
-        piece = reader.get(_PIECES + encode_u64(number))
-        if piece is None:
+        chunk = reader.get(_CHUNKS + encode_u64(number))
+        if chunk is None:
             raise StorageError(f"piece {number} of a restore is missing")
-        yield piece
+        yield chunk

@@ -10,7 +10,7 @@ from registry.calls.base import encode
 from registry.calls.state import WRITE, WriteCall
 from registry.errors import RegistryError
 from registry.rpc.stream import RpcResponse, Side, Stream, StreamPhase
-from registry.state.backup.restore import StagePiece, SwitchState, chained
+from registry.state.backup.restore import StageChunk, SwitchState, chained
 from registry.state.base import Refused
 from registry.state.machine import SCHEMA, encode_command
 from registry.state.results import decode_result
@@ -119,7 +119,7 @@ async def wrong_rows(cluster: Cluster) -> None:
     elif reply.status == 400:
         cluster.note("wrong rows refused by an agent")
     dump = dump_of(rows)
-    commands = StagePiece(number=0, data=dump), SwitchState(digest=chained(b"", dump))
+    commands = StageChunk(number=0, data=dump), SwitchState(digest=chained(b"", dump))
     match await _write(cluster, map(encode_command, commands)):
         case [_, bytes(result)]:
             if not isinstance(decode_result(SwitchState, result), Refused):

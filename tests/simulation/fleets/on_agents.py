@@ -117,8 +117,8 @@ class AgentSite(Site):
                 for it in changed
             }
         times = {"Bake": BAKE_S, "Grace": GRACE_S, "Timeout": TIMEOUT_S}
-        terms = {name: f"{time_s / self.speed}s" for name, time_s in times.items()}
-        how: dict[str, Any] = {"Rollout": {"Steps": steps, **terms}} if steps else {"Now": True}
+        strategy = {name: f"{time_s / self.speed}s" for name, time_s in times.items()}
+        how: dict[str, Any] = {"Rollout": {"Steps": steps, **strategy}} if steps else {"Now": True}
         agent = self._cluster.victim()
         reply = await self._put(agent, "release/apply", Repository=APP, Files=files, **how)
         if not steps and reply.status == 200 and reply.json()["Stopped"]:  # they are held

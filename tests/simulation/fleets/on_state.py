@@ -11,7 +11,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.appconfig.rollout import leader_task, storage
 from registry.features.appconfig.rollout.check_confirmations import AskedChecks, ConfirmChecks
 from registry.features.appconfig.rollout.commands import LeaderCommand, PromoteRollout
@@ -22,7 +22,7 @@ from registry.features.appconfig.serve.sources_query import ReadSources, Served
 from registry.features.appconfig.store import retention
 from registry.features.appconfig.store.apply_release import ApplyRelease, Prepared
 from registry.features.appconfig.store.history import served_releases
-from registry.features.appconfig.tables.served_releases import current_of
+from registry.features.appconfig.tables.served_releases import served_release_of
 from registry.runtime.tasks import is_set_within
 from registry.state.base import Command, Refused
 from registry.state.catalog.commands import Deregister, Register
@@ -90,7 +90,7 @@ class StateSite(Site):
     def _verify_previous_release(self) -> None:
         """Once a new release is served, a rollback can return to the release before it."""
         reader = self._machine.reader
-        current = current_of(reader, APP)
+        current = served_release_of(reader, APP)
         previous, self._current = self._current, current.number
         if 0 < previous < current.number:
             self.scheduler.note("previous releases kept")
@@ -267,10 +267,12 @@ class StateSite(Site):
 
     def _release(self, tags: Tags, steps: tuple[str, ...], **fields: Any) -> int:
         reader = self._machine.reader
-        command = release_of({APP: tags}, terms=Terms(steps=steps), state=State.APPLIED)
+        command = release_of(
+            {APP: tags}, strategy=RolloutStrategy(steps=steps), state=State.APPLIED
+        )
         assert command.prepared is not None
         rollout = replace(command.prepared.rollouts[0], salt=str(self._rng.random()), **fields)
-        if number := current_of(reader, APP).number:
+        if number := served_release_of(reader, APP).number:
             before = self._tags[number]
             same = tuple((each,) for each in before if tags.get(each) == before[each])
             rollout = replace(rollout, unchanged=same, former=number)
@@ -305,7 +307,7 @@ class StateSite(Site):
         if verb != "promote" and self._running():
             prepared = Prepared(makes_release=False, ended=(APP,), is_rollback=verb == "rollback")
             command = ApplyRelease(prepared=prepared)
-        elif verb == "rollback" and current_of(reader, APP).number == number:
+        elif verb == "rollback" and served_release_of(reader, APP).number == number:
             rollout = storage.get_rollout(reader, APP, number)
             assert rollout is not None
             return bool(self._release(self._tags[rollout.former], (), rollback_of=rollout.former))

@@ -1,4 +1,4 @@
-"""Judges one release by what the programs have got. It reads no verdict or trial of a rollout."""
+"""Judges one release by what the programs have got. It reads no verdict or canary of a rollout."""
 
 import math
 from collections import Counter

@@ -107,11 +107,11 @@ class Fleet:
                 await self.agent.ok(f"PUT agent/check/{verb}/service:{program.id}")
 
     async def apply(
-        self, files: dict[str, str], terms: Any = None, token: str = ROOT, **more: Any
+        self, files: dict[str, str], strategy: Any = None, token: str = ROOT, **more: Any
     ) -> Any:
         """Return the number of the release, or None."""
         made = await self.agent.ok(
-            "PUT release/apply", token, {"Files": files, "Rollout": terms, **more}
+            "PUT release/apply", token, {"Files": files, "Rollout": strategy, **more}
         )
         return made["Number"] or None
 

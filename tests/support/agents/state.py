@@ -8,7 +8,7 @@ from typing import Any
 from registry.raft.messages import Entry, EntryKind
 from registry.server.skipped_entries import log_failure
 from registry.state.backup.dump import STATE_STOP, BadDump, read_dump
-from registry.state.backup.restore import PIECE_BYTES, StagePiece, SwitchState, chained
+from registry.state.backup.restore import CHUNK_BYTES, StageChunk, SwitchState, chained
 from registry.state.backup.rows import BadRow, RowReader
 from registry.state.base import Command, Query, Refused
 from registry.state.level import FEATURE_LEVEL, RaiseLevel
@@ -64,13 +64,13 @@ class Replica:
         finally:
             snapshot.close()
 
-    def stage(self, dump: bytes, piece_bytes: int = PIECE_BYTES) -> SwitchState:
-        """Apply the pieces of a dump, and return the command that restores it."""
+    def stage(self, dump: bytes, chunk_bytes: int = CHUNK_BYTES) -> SwitchState:
+        """Apply the chunks of a dump, and return the command that restores it."""
         digest = b""
-        for number, at in enumerate(range(0, len(dump), piece_bytes)):
-            piece = dump[at : at + piece_bytes]
-            assert self.apply(StagePiece(number=number, data=piece)) is None
-            digest = chained(digest, piece)
+        for number, at in enumerate(range(0, len(dump), chunk_bytes)):
+            chunk = dump[at : at + chunk_bytes]
+            assert self.apply(StageChunk(number=number, data=chunk)) is None
+            digest = chained(digest, chunk)
         rows = RowReader(SCHEMA.modules)
         with suppress(BadDump, BadRow):  # the test may want the switch to refuse it
             list(rows.validate_rows(read_dump([dump])))

@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.acl.state import bootstrap, legacy, login, policies, tokens
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.appconfig.rollout import commands as rollouts
@@ -15,7 +15,7 @@ from registry.features.appconfig.rollout.records import STARTING, Instance
 from registry.features.appconfig.store.retention import PurgeRelease
 from registry.state.acl.replicas import DropReplicas, Replicas, StoreReplicas
 from registry.state.acl.setup import SetUpAcl
-from registry.state.backup.restore import DropRestore, StagePiece, SwitchState
+from registry.state.backup.restore import DropRestore, StageChunk, SwitchState
 from registry.state.base import Command
 from registry.state.catalog.commands import FailCheck, Register
 from registry.state.cluster import PassFormerIndex
@@ -108,20 +108,20 @@ def _of_locks() -> list[Command]:
 
 
 def _of_rollouts() -> list[Command]:
-    terms = Terms(steps=("id:s9", "all"), services=("web",))
+    strategy = RolloutStrategy(steps=("id:s9", "all"), services=("web",))
     instance = Instance(app="web", node="n9", id="s9", service="web")
     return [
         release_of({"web": {"a": 1}}),
         report_of("web", "n9", "s9", release=1),
-        release_of({"web": {"a": 2}}, terms=terms, state=State.WAITING),
+        release_of({"web": {"a": 2}}, strategy=strategy, state=State.WAITING),
         rollouts.ApproveRelease(number=2, applications=("web",)),
         rollouts.AdvanceRollout(app="web", number=2, step=0, phase=STARTING, taken=(instance,)),
         release_of({"db": {"a": 1}}),
-        release_of({"db": {"a": 2}}, terms=terms),
+        release_of({"db": {"a": 2}}, strategy=strategy),
         rollouts.PauseRollout(app="db"),
         rollouts.ResumeRollout(app="db"),
         rollouts.EndRollout(app="db", number=4, state=State.PROMOTED),
-        release_of({"db": {"a": 3}}, terms=terms),
+        release_of({"db": {"a": 3}}, strategy=strategy),
         rollouts.AbandonRollout(app="db", number=5),
         PurgeRelease(number=5),
     ]
@@ -133,7 +133,7 @@ def _of_the_cluster() -> list[Command]:
         MarkComplete(loss_index=0),
         PassFormerIndex(index=1),
         SetFreeze(stage="none"),
-        StagePiece(number=0, data=b"damaged"),
+        StageChunk(number=0, data=b"damaged"),
         SwitchState(digest=b"other"),
         DropRestore(digest=b"other"),
     ]

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from registry.features.appconfig.store.chunks import StorePiece
+from registry.features.appconfig.store.chunks import StoreChunk
 from registry.state.authority import AgentAuthority, CreateAuthority, GetAuthorityCertificate
 from registry.state.base import Command, Query
 from registry.state.operator import AutopilotSettings, GetAutopilot, SetAutopilot
@@ -55,7 +55,7 @@ FAMILIES: Final = [
         {"authority": None},
     ),
     Family(
-        lambda name: [StorePiece(number=it, data=name.encode()) for it in (0, 1)],
+        lambda name: [StoreChunk(number=it, data=name.encode()) for it in (0, 1)],
         lambda name: [],
         {"config-pieces": None},
     ),

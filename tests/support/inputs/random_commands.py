@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.appconfig.revisions.revision import Override
 from registry.features.appconfig.rollout import commands as rollouts
 from registry.features.appconfig.rollout.check_confirmations import ConfirmChecks
@@ -288,10 +288,10 @@ class RandomCommands:
         return Reencrypt(ciphertexts=tuple(NewCiphertext(row, each, new) for each in digests))
 
     def start_rollout(self) -> Command:
-        terms = Terms(steps=("1", "all"), services=SERVICES)
+        strategy = RolloutStrategy(steps=("1", "all"), services=SERVICES)
         self._releases += 1
         state = self._one(State.RUNNING, State.RUNNING, State.WAITING)
-        return release_of({"web": {"a": self._one(3, 4)}}, terms=terms, state=state)
+        return release_of({"web": {"a": self._one(3, 4)}}, strategy=strategy, state=state)
 
     def advance_rollout(self) -> Command:
         node = self._one(*NODES)

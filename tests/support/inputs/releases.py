@@ -12,7 +12,7 @@ from registry.appconfig import uploads
 from registry.appconfig.documents.configuration import merge
 from registry.appconfig.documents.sources import Style
 from registry.appconfig.documents.writer import write
-from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS, Terms
+from registry.appconfig.files.rollout_strategy import DEFAULT_STRATEGY, RolloutStrategy
 from registry.appconfig.revisions.revision import Override, Revision, unpacked
 from registry.features.appconfig.rollout.records import Rollout
 from registry.features.appconfig.serve.report_command import Notice, StoreReports
@@ -27,18 +27,18 @@ def release_of(
     *,
     overrides: Sequence[Override] = (),
     expected: Mapping[str, int] | None = None,
-    terms: Terms | None = None,
+    strategy: RolloutStrategy | None = None,
     state: State | None = None,
     repository: str = "",
     **fields: Any,
 ) -> ApplyRelease:
     """Each application gets its values as `default.json`, and the overrides. None removes it.
 
-    With `terms`, the release is rolled out. A new `repository` claims the applications.
+    With `strategy`, the release is rolled out. A new `repository` claims the applications.
     """
     objects = {each.secret: Stored(b"sealed", b"config/") for each in overrides if each.secret}
     rollouts = []
-    first = State.RUNNING if terms else State.APPLIED
+    first = State.RUNNING if strategy else State.APPLIED
     for app, values in sorted(defaults.items()):
         rollout = Rollout(app=app, is_removal=values is None)
         if values is not None:
@@ -50,7 +50,9 @@ def release_of(
             rollout = replace(
                 rollout, revision=revision, state=state or first, after_approval=first
             )
-        rollouts.append(replace(rollout, terms=terms.over(DEFAULT_TERMS)) if terms else rollout)
+        rollouts.append(
+            replace(rollout, strategy=strategy.over(DEFAULT_STRATEGY)) if strategy else rollout
+        )
     prepared = Prepared(
         expected=dict(expected or {}),
         rollouts=tuple(rollouts),

@@ -4,12 +4,12 @@ from collections import Counter
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollout import storage
-from registry.features.appconfig.rollout.storage import ACTIVITIES, RESULTS, ROLLOUTS, TRIALS
+from registry.features.appconfig.rollout.storage import ACTIVITIES, CANARIES, RESULTS, ROLLOUTS
 from registry.features.appconfig.tables import commits, exemption, reports, repositories
 from registry.features.appconfig.tables.objects import OBJECTS, USES, Uses, parts_of
 from registry.features.appconfig.tables.releases import RELEASES, part_of
 from registry.features.appconfig.tables.repositories import REPOSITORIES
-from registry.features.appconfig.tables.served_releases import CURRENT
+from registry.features.appconfig.tables.served_releases import SERVED_RELEASES
 from registry.state.catalog.records import SERVICES, fold
 from registry.state.level import state_level
 from registry.state.tables import rows_under
@@ -28,8 +28,8 @@ def of_releases(reader: Reader) -> None:
 
 
 def of_applications(reader: Reader) -> None:
-    """A read of a configuration needs some facts of the rollouts, so `Current` has a copy."""
-    for (app,), current in assert_keyed(reader, CURRENT, lambda it: (it.app,)).items():
+    """A read of a configuration needs some facts of the rollouts, so `ServedRelease` has a copy."""
+    for (app,), current in assert_keyed(reader, SERVED_RELEASES, lambda it: (it.app,)).items():
         own = storage.rollouts_of(reader, app)
         assert sorted(current.queue) == [it.number for it in own if it.is_queued], f"queue of {app}"
         pending = [it for it in own if it.state.is_unfinished and not it.is_queued]
@@ -41,9 +41,9 @@ def of_applications(reader: Reader) -> None:
 
 def of_activities(reader: Reader) -> None:
     activities = assert_keyed(reader, ACTIVITIES, lambda it: (it.app,))
-    trials = assert_keyed(reader, TRIALS, lambda it: (*it.instance.place, it.instance.app))
+    canaries = assert_keyed(reader, CANARIES, lambda it: (*it.instance.place, it.instance.app))
     listed = {(*place, each.app) for each in activities.values() for place in each.places}
-    assert trials.keys() == listed, f"an activity lists its trials: {trials.keys() ^ listed}"
+    assert canaries.keys() == listed, f"an activity lists its canaries: {canaries.keys() ^ listed}"
     for (app,), activity in activities.items():
         rollout = storage.attended_rollout(reader, app)
         assert rollout, f"an activity has its rollout: {app}"
@@ -57,7 +57,7 @@ def of_objects(reader: Reader) -> None:
     uses = Counter(each.tree for each in RELEASES.scan(reader) if not each.is_purged)
     uses.update(each.tree for each in REPOSITORIES.scan(reader))
     uses.update(each.revision for each in ROLLOUTS.scan(reader))
-    uses.update(each.revision for each in CURRENT.scan(reader))
+    uses.update(each.revision for each in SERVED_RELEASES.scan(reader))
     for activity in ACTIVITIES.scan(reader):
         uses.update(each.revision for each in (*activity.pins, activity.fallback) if each)
     del uses[""]

@@ -26,7 +26,7 @@ from support.invariants.tables import Parts, assert_keyed, assert_keys, assert_o
 
 def of_restore(reader: Reader) -> None:
     progress = restore.restore_progress(reader)
-    assert_keys(reader, restore._PIECES, map(encode_u64, range(progress.count if progress else 0)))
+    assert_keys(reader, restore._CHUNKS, map(encode_u64, range(progress.count if progress else 0)))
     for key in (APPLIED, restore._PROGRESS, INDEXES_KEY):
         assert not any(rest for rest, _ in rows_under(reader, key)), f"{key!r} is a single row"
 

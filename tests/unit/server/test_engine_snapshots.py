@@ -19,7 +19,7 @@ from registry.hooks import ExternalLog, Item
 from registry.raft.shell.driver import RaftDriver
 from registry.raft.shell.engine.migration import connected
 from registry.raft.shell.engine.snapshots import compaction
-from registry.raft.shell.engine.snapshots.items import MANIFEST_KEY, PIECES, Manifest
+from registry.raft.shell.engine.snapshots.items import CHUNKS, MANIFEST_KEY, Manifest
 from registry.raft.shell.settings import RaftSettings
 from registry.server.restores import replace_state
 from registry.state.kv import KvGet, KvSet
@@ -54,13 +54,13 @@ def manifest_of(log: LogInMemory) -> Manifest:
     return msgspec.json.decode(log.items[MANIFEST_KEY].value, type=Manifest)
 
 
-def pieces_of(log: LogInMemory) -> set[str]:
-    return {key for key in log.items if key.startswith(PIECES)}
+def chunks_of(log: LogInMemory) -> set[str]:
+    return {key for key in log.items if key.startswith(CHUNKS)}
 
 
 def is_complete(log: LogInMemory) -> bool:
     manifest = manifest_of(log)
-    return log.trimmed < manifest.position and pieces_of(log) >= set(manifest.keys)
+    return log.trimmed < manifest.position and chunks_of(log) >= set(manifest.keys)
 
 
 async def write(cluster: LocalCluster, key: bytes = b"a", size: int = 5000) -> bytes:
@@ -113,10 +113,10 @@ async def blank_server(cluster: LocalCluster) -> AsyncIterator[Blank]:
         running.cancel()
 
 
-async def test_a_blank_server_loads_pieces_and_then_the_log(cluster: LocalCluster) -> None:
+async def test_a_blank_server_loads_chunks_and_then_the_log(cluster: LocalCluster) -> None:
     log = log_of(cluster)
     values = {key: await write(cluster, key, 400_000) for key in (b"1", b"2", b"3")}
-    await until(lambda: manifest_of(log).pieces > 1 and log.trimmed > 0)
+    await until(lambda: manifest_of(log).chunks > 1 and log.trimmed > 0)
     values[b"last"] = await write(cluster, b"last", 1)
     await cluster.kill(cluster.members[0])
     async with blank_server(cluster) as blank:
@@ -182,7 +182,7 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
                 raise ConnectionError
             result = await method(*arguments, **conditions)
             completeness.add(is_complete(log))
-            counts.append(len(pieces_of(log)))
+            counts.append(len(chunks_of(log)))
             if rng.random() < 0.2:
                 raise ConnectionError
             return result
@@ -195,7 +195,7 @@ async def test_the_engine_is_complete_and_bounded_whichever_call_fails(
     assert (completeness, max(counts)) == ({True}, 2)
 
 
-async def test_a_manifest_that_arrives_late_finds_its_pieces(cluster: LocalCluster) -> None:
+async def test_a_manifest_that_arrives_late_finds_its_chunks(cluster: LocalCluster) -> None:
     log = log_of(cluster)
     late = []
     completeness = []
@@ -226,7 +226,7 @@ async def test_attempts_at_a_snapshot_become_rarer(cluster: LocalCluster) -> Non
     put = log.put
 
     async def limited_put(key: str, value: bytes, **conditions: Any) -> int:
-        if key.startswith(PIECES):
+        if key.startswith(CHUNKS):
             raise ConnectionError
         return await put(key, value, **conditions)
 
@@ -251,9 +251,9 @@ async def test_a_large_state_is_not_stored_again_for_a_few_writes(cluster: Local
     assert (manifest_of(log).meta.index - first.meta.index) * 5000 > 400_000 / 3
 
 
-async def test_the_pieces_of_a_later_leader_are_spared(cluster: LocalCluster) -> None:
+async def test_the_chunks_of_a_later_leader_are_spared(cluster: LocalCluster) -> None:
     log = log_of(cluster)
-    earlier, later = (f"{PIECES}{epoch}/x/0" for epoch in (log.epoch - 1, log.epoch + 1000))
+    earlier, later = (f"{CHUNKS}{epoch}/x/0" for epoch in (log.epoch - 1, log.epoch + 1000))
     log.items |= dict.fromkeys((earlier, later), Item(b"", 1))
     await write_until(cluster, lambda: earlier not in log.items and log.trimmed > 0)
     assert later in log.items
@@ -280,14 +280,14 @@ async def test_a_new_leader_replaces_an_unusable_snapshot(cluster: LocalCluster,
 
 
 @pytest.mark.parametrize("piece", [b"damaged", zlib.compress(b"other")], ids=["bytes", "content"])
-async def test_the_leader_replaces_a_damaged_snapshot(piece: bytes) -> None:
+async def test_the_leader_replaces_a_damaged_snapshot(chunk: bytes) -> None:
     rare = RaftSettings(election_timeout_ms=300, compaction_interval_ms=5)
     async with cluster_of(1, engine="one", raft=rare) as cluster:
         await cluster.leader()
         log = log_of(cluster)
         former = manifest_of(log)
         with patch.object(compaction, "_INTERVALS_PER_CHECK", 2):
-            await log.put(former.keys[0], piece)
+            await log.put(former.keys[0], chunk)
             await until(lambda: manifest_of(log) != former)
 
 
@@ -306,7 +306,7 @@ async def test_a_migration_is_reported_only_after_the_snapshot() -> None:
     put = LogInMemory.put
 
     async def limited_put(log: LogInMemory, key: str, value: bytes, **conditions: Any) -> int:
-        if is_full and key.startswith(PIECES):
+        if is_full and key.startswith(CHUNKS):
             raise ConnectionError
         return await put(log, key, value, **conditions)
 

@@ -5,7 +5,7 @@ import pytest
 from registry.errors import TooLarge
 from registry.raft.shell.settings import RaftSettings
 from registry.state import txn
-from registry.state.backup.restore import StagePiece
+from registry.state.backup.restore import StageChunk
 from registry.state.base import WriteOrigin
 from registry.state.kv import KvSet
 from registry.state.txn import KvOperation, Txn
@@ -21,7 +21,7 @@ async def test_only_values_get_the_room() -> None:
         server = (await cluster.leader()).server
         assert await server.write(KvSet(key=b"a", value=LARGE)) is True
         with pytest.raises(TooLarge, match=r"over the limit of 1114112$"):
-            await server.write(StagePiece(number=0, data=LARGE))
+            await server.write(StageChunk(number=0, data=LARGE))
 
 
 @pytest.mark.parametrize("is_dry_run", [False, True])

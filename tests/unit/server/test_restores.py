@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from registry.server import restores
-from registry.state.backup.restore import StagePiece, SwitchState, restore_progress
+from registry.state.backup.restore import StageChunk, SwitchState, restore_progress
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import NodeChecks
@@ -142,7 +142,7 @@ async def test_all_servers_refuse_a_committed_switch_to_invalid_data() -> None:
     """However the command came into the log, the servers continue."""
     async with steady_cluster_of(3) as cluster, asyncio.timeout(30):
         leader = await cluster.leader()
-        await leader.server.write(StagePiece(number=0, data=b"what is no dump at all"))
+        await leader.server.write(StageChunk(number=0, data=b"what is no dump at all"))
         progress = restore_progress(leader.store)
         assert progress is not None
         switch = encode_command(SwitchState(digest=progress.digest))
@@ -160,13 +160,13 @@ async def test_a_switch_without_a_staged_state_is_refused() -> None:
         assert result.kind == "conflict"
 
 
-async def test_the_pieces_of_an_abandoned_restore_are_dropped(
+async def test_the_chunks_of_an_abandoned_restore_are_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(restores, "ABANDONED_S", 1)
     async with cluster_of(1) as cluster, asyncio.timeout(30):
         leader = await cluster.leader()
-        await leader.server.write(StagePiece(number=0, data=b"first"))
+        await leader.server.write(StageChunk(number=0, data=b"first"))
         assert restore_progress(leader.store) is not None
         await until(lambda: restore_progress(leader.store) is None, "the pieces are gone")
 

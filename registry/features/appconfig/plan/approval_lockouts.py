@@ -16,7 +16,7 @@ from registry.appconfig.revisions.revision import Profiles, Revision
 from registry.errors import InvalidInput
 from registry.features.appconfig.plan.draft import AppDraft
 from registry.features.appconfig.rollout.fleet import reported_profiles
-from registry.features.appconfig.tables.served_releases import current_of, revision_of
+from registry.features.appconfig.tables.served_releases import revision_of, served_release_of
 from registry.spelling import closest_name, did_you_mean
 from registry.storage.store import Reader
 
@@ -50,7 +50,7 @@ def _profiles_of_applications(
         if draft := drafted.get(app):
             revision = Revision(tree.content_of(app), draft.base.overrides)
         else:
-            revision = revision_of(reader, current_of(reader, app))
+            revision = revision_of(reader, served_release_of(reader, app))
         yield used_profiles(revision).union(chain.from_iterable(reported_profiles(reader, app)))
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from registry.api_objects.release_plans import DriftAction, FileAction, ReleaseFileObject
 from registry.api_objects.rollouts import State
 from registry.appconfig.files.tree import Tree
-from registry.appconfig.revisions.comparison import Case, needed_objects
+from registry.appconfig.revisions.comparison import RevisionPair, needed_objects
 from registry.appconfig.revisions.revision import (
     EMPTY,
     Override,
@@ -43,7 +43,11 @@ from registry.features.appconfig.tables.objects import (
 from registry.features.appconfig.tables.releases import Release
 from registry.features.appconfig.tables.repositories import Repository
 from registry.features.appconfig.tables.secrets import SECRETS_MAX
-from registry.features.appconfig.tables.served_releases import Current, current_of, revision_of
+from registry.features.appconfig.tables.served_releases import (
+    ServedRelease,
+    revision_of,
+    served_release_of,
+)
 from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import need_of
@@ -68,15 +72,16 @@ class Remainder(NamedTuple):
 class AppDraft(msgspec.Struct):
     """The present state of one application, and the change that a release would make to it."""
 
-    current: Current
+    current: ServedRelease
     old: Revision  # the revision that is served now
     pending: Rollout | None  # the application's unfinished rollout
     pending_revision: Revision
     #: The revision that this release builds on: the revision being rolled out, or else `old`.
     base: Revision
     files_number: int  # the release that the wanted files come from; 0 for this release
-    #: The `Current` row that the application should have after the release, or None for no row.
-    row: Current | None
+    #: The `ServedRelease` row that the application should have after the release, or None for no
+    #: row.
+    row: ServedRelease | None
     new: Revision | None = None  # the wanted revision; None if the proposal leaves it alone
     is_removal: bool = False
     removal_error: str = ""  # why the removal is stopped
@@ -88,10 +93,10 @@ class AppDraft(msgspec.Struct):
     #: The waiting releases that it ends, from feature level 7 on.
     rejected: list[Rollout] = msgspec.field(default_factory=list)
 
-    # The outcome, which `judging.Judge` fills in
+    # The outcome, which `planner.Planner` fills in
     rollout: Rollout | None = None  # the new rollout
     ends_pending: bool = False
-    hold_cause: str | None = None  # the new `Current.hold_cause`, if it changes
+    hold_cause: str | None = None  # the new `ServedRelease.hold_cause`, if it changes
     guarded_by: str | None = None  # likewise
     waits_for_resume: bool = False  # whether the files are kept back
     overrules_queue: bool = False
@@ -100,7 +105,7 @@ class AppDraft(msgspec.Struct):
 
     @classmethod
     def of(cls, reader: Reader, app: str, *, is_immediate: bool) -> AppDraft:
-        current = current_of(reader, app)
+        current = served_release_of(reader, app)
         pending = unfinished_rollout(reader, app)
         old = revision_of(reader, current)
         if old.content.errors and not current.has_row:  # only broken files so far: start from empty
@@ -201,8 +206,10 @@ class Draft:
             for each in self.apps.values()
         )
 
-    def case(self, app: str, old: Revision, new: Revision, reader: Reader) -> Case:
-        return Case(app, old, new, self.packed(needed_objects(old, new), reader), self.secrets)
+    def pair(self, app: str, old: Revision, new: Revision, reader: Reader) -> RevisionPair:
+        return RevisionPair(
+            app, old, new, self.packed(needed_objects(old, new), reader), self.secrets
+        )
 
     def packed(self, digests: Iterable[str], reader: Reader) -> dict[str, bytes]:
         return {

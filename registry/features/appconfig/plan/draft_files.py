@@ -25,7 +25,7 @@ from registry.features.appconfig.plan.approval_lockouts import validate_approved
 from registry.features.appconfig.plan.draft import AppDraft, Draft
 from registry.features.appconfig.proposal import Plan, Proposal
 from registry.features.appconfig.rollout.fleet import instances_of_application, profiles_in_use
-from registry.features.appconfig.rollout.last_rollback import last_setback, trials_in
+from registry.features.appconfig.rollout.last_rollback import canaries_in, last_rollback_of
 from registry.features.appconfig.store.apply_release import Rejection
 from registry.features.appconfig.store.ownership import Ownership, has_instances, named_in
 from registry.features.appconfig.tables.commits import last_commit
@@ -47,8 +47,8 @@ from registry.features.appconfig.tables.permissions import (
 )
 from registry.features.appconfig.tables.repositories import get_repository, head_of, owned_claims
 from registry.features.appconfig.tables.served_releases import (
-    current_of,
     known_applications,
+    served_release_of,
 )
 from registry.features.appconfig.tables.spring_permissions import may_read_revisions
 from registry.runtime.background import in_background
@@ -84,7 +84,7 @@ class Attempt:
     caller: str = ""  # the name that a hold shows, if the token has one
     message: str = ""  # the reason that the caller has given
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
-    pieces: Sequence[bytes] = ()  # what must precede the prepared release in the log
+    chunks: Sequence[bytes] = ()  # what must precede the prepared release in the log
 
     @property
     def has_level_7(self) -> bool:
@@ -120,19 +120,19 @@ class Attempt:
         """Whether two revisions differ for the profiles that the application's instances use."""
         if old == new or old.content.errors or new.content.errors:
             return old != new
-        case = await self.read(self.case_in_use, draft, old, new)
-        return await in_sandbox(self.tenant, comparison.differs, case)
+        pair = await self.read(self.pair_in_use, draft, old, new)
+        return await in_sandbox(self.tenant, comparison.differs, pair)
 
-    def case_in_use(
+    def pair_in_use(
         self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
-    ) -> comparison.Case:
+    ) -> comparison.RevisionPair:
         """Return the two revisions with the profiles that the application's instances use."""
         used = profiles_in_use(draft.current, reader)
         if used:  # bad files may have made the only instance of a profile deregister
-            tried = (it.instance for it in trials_in(last_setback(draft.app, reader), reader))
+            tried = (it.instance for it in canaries_in(last_rollback_of(draft.app, reader), reader))
             used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
         reported = used if len(used) <= comparison.REPORTED_MAX else []
-        return replace(self.draft.case(draft.app, old, new, reader), reported=reported)
+        return replace(self.draft.pair(draft.app, old, new, reader), reported=reported)
 
     def may_show(self, draft: AppDraft, reader: Reader) -> bool:
         """Whether the plan may show the application's files and values."""
@@ -178,7 +178,9 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     if plan.missing:
         return {}
     parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, released)
-    if not attempt.has_level_8 and any(terms.exclude for terms, _ in parsed.tree.policies.values()):
+    if not attempt.has_level_8 and any(
+        strategy.exclude for strategy, _ in parsed.tree.policies.values()
+    ):
         raise InvalidInput(
             f"{MANIFEST}: `exclude` needs a finished upgrade. Until then, only the services that "
             "the manifest names take part in rollouts"
@@ -284,7 +286,7 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     for app in only:
         validate_name(app)
     attempt.validate_right(only)
-    added = [app for app in only if current_of(reader, app).repository != name]
+    added = [app for app in only if served_release_of(reader, app).repository != name]
     for app in (each for each in only if not tree.content_of(each).files):
         if app in added or not attempt.proposal.prunes:
             raise InvalidInput(f"the directory has no application {app}")
@@ -363,8 +365,8 @@ def _take_content(attempt: Attempt, draft: AppDraft, tree: Tree, reader: Reader)
             draft.row = None  # store no empty revision, so that readers see the file's error
     # The earlier permission check covered the repository's claims, which may not include this
     # application.
-    has_obstacle = draft.queue or draft.current.held_by
-    if draft.new is not None or (has_obstacle and draft.edit.has_files):
+    has_blocker = draft.queue or draft.current.held_by
+    if draft.new is not None or (has_blocker and draft.edit.has_files):
         attempt.validate_stored_right([draft.app])
 
 

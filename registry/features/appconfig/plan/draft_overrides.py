@@ -82,34 +82,34 @@ async def draft_assignments(
         draft.edit = _edit_of(draft, own)
         known = {} if is_from_plugin else await attempt.read(_readable_secrets, attempt, draft)
         make = partial(_override, attempt, stamp, cipher, known)
-        case = await attempt.read(_case, attempt, draft)
-        case = replace(case, new=await _assigned(attempt, draft, case, own, make))
+        pair = await attempt.read(_pair, attempt, draft)
+        pair = replace(pair, new=await _assigned(attempt, draft, pair, own, make))
         checks_types = not is_from_plugin
         checks_reach = checks_types and attempt.has_level_7 and not attempt.proposal.keeps_own
         draft.new = await in_sandbox(
-            attempt.tenant, set_effects.checked, case, own, checks_types, checks_reach
+            attempt.tenant, set_effects.checked, pair, own, checks_types, checks_reach
         )
         # Remove an empty application that has no repository, because no prune would remove it.
         draft.is_removal = draft.new == EMPTY and not draft.current.repository
 
 
-def _case(attempt: Attempt, draft: AppDraft, reader: Reader) -> comparison.Case:
+def _pair(attempt: Attempt, draft: AppDraft, reader: Reader) -> comparison.RevisionPair:
     base = draft.base
     texts = {each.digest for each in base.content.files if each.role == "values"}
     objects = attempt.draft.packed(comparison.needed_objects(base) | texts, reader)
     reported = reported_profiles(reader, draft.app)[: comparison.REPORTED_MAX]
-    return comparison.Case(draft.app, base, base, objects, attempt.draft.secrets, reported)
+    return comparison.RevisionPair(draft.app, base, base, objects, attempt.draft.secrets, reported)
 
 
 async def _assigned(
     attempt: Attempt,
     draft: AppDraft,
-    case: comparison.Case,
+    pair: comparison.RevisionPair,
     assignments: list[Assignment],
     make: Callable[[Assignment, str], Awaitable[Override]],
 ) -> Revision:
     """Return the draft's base with the assignments as its newest overrides."""
-    values = await in_sandbox(attempt.tenant, set_effects.typed, case, assignments)
+    values = await in_sandbox(attempt.tenant, set_effects.typed, pair, assignments)
     overrides = {each.target: each for each in draft.base.overrides}
     unfinished = {target for each in draft.unfinished_edits for target in each.targets}
     for each, value in zip(assignments, values, strict=True):

@@ -33,7 +33,7 @@ from registry.features.appconfig.tables.releases import get_release
 from registry.features.appconfig.tables.reports import REPORTS
 from registry.features.appconfig.tables.repositories import head_of
 from registry.features.appconfig.tables.served_releases import (
-    Current,
+    ServedRelease,
 )
 from registry.storage.store import Reader
 
@@ -142,7 +142,7 @@ async def _draft_return(attempt: Attempt, draft: AppDraft) -> Revision:
     return draft.new
 
 
-def _validate_own_file(current: Current, number: int, reader: Reader) -> None:
+def _validate_own_file(current: ServedRelease, number: int, reader: Reader) -> None:
     """Raise `NotFound` if no file is named after the application, which suggests a typo.
 
     A Spring repository serves its shared files under any name.

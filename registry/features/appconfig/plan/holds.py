@@ -17,7 +17,7 @@ from registry.features.appconfig.plan.rolled_back_values import remaining_in
 from registry.features.appconfig.rollout.last_rollback import (
     FAILURES,
     is_harm_lasting,
-    last_setback,
+    last_rollback_of,
 )
 from registry.features.appconfig.rollout.records import Rollout
 from registry.features.appconfig.store.branch_heads import shortened
@@ -43,7 +43,7 @@ _FAILED_BEFORE: Final = (
 )
 
 
-class Obstacle(NamedTuple):
+class Blocker(NamedTuple):
     """Why new files are not tried now."""
 
     reason: Reason  # what a rollout stores
@@ -53,55 +53,55 @@ class Obstacle(NamedTuple):
     failed_release: int = 0  # the release that had the same files, and went back by itself
 
 
-async def obstacle_to(attempt: Attempt, draft: AppDraft, files: Content) -> Obstacle | None:
+async def blocker_to(attempt: Attempt, draft: AppDraft, files: Content) -> Blocker | None:
     """Return what these files have to wait for. A `resume` and the served files never wait."""
     if attempt.proposal.resumed or files == draft.old.content:
         return None
     # Resumed files leave the queue, unless the hold has been renewed meanwhile.
     if draft.current.hold_cause if attempt.dequeued else draft.current.held_by:
-        return await _hold_obstacle(attempt, draft, files)
-    setback = await attempt.read(_setback, attempt, draft)
+        return await _hold_blocker(attempt, draft, files)
+    withdrawn = await attempt.read(_last_rollback, attempt, draft)
     if (
-        setback is None
+        withdrawn is None
         or draft.is_removal
         or not await _differ(attempt, draft, files, draft.old.content)
-        or await _is_reverted(attempt, draft, setback)
+        or await _is_reverted(attempt, draft, withdrawn)
     ):
         return None
-    failed = await attempt.read(lambda reader: get_revision(reader, setback.revision))
+    failed = await attempt.read(lambda reader: get_revision(reader, withdrawn.revision))
     if not await _differ(attempt, draft, files, failed.content):
-        reason = Reason("failed-before", str(setback.number))
+        reason = Reason("failed-before", str(withdrawn.number))
         text = reason.text(draft.app)
         if attempt.draft.is_by_hand:
             remedy = "commit them to the followed branch, and then run `registry release resume`"
-            text = f"{failure_text(setback.number)}: {remedy}"
-        return Obstacle(reason, text, failed_release=setback.number)
-    if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, setback):
-        reason = Reason("harm-lasts", str(setback.number))
-        return Obstacle(reason, reason.text(draft.app), ends_by_itself=True)
+            text = f"{failure_text(withdrawn.number)}: {remedy}"
+        return Blocker(reason, text, failed_release=withdrawn.number)
+    if not attempt.proposal.is_immediate and await attempt.read(is_harm_lasting, withdrawn):
+        reason = Reason("harm-lasts", str(withdrawn.number))
+        return Blocker(reason, reason.text(draft.app), ends_by_itself=True)
     return None
 
 
-async def _hold_obstacle(attempt: Attempt, draft: AppDraft, files: Content) -> Obstacle:
+async def _hold_blocker(attempt: Attempt, draft: AppDraft, files: Content) -> Blocker:
     app = draft.app
     held_by = draft.current.held_by
     if draft.is_removal:
         text = f"{hold_text(app, held_by)}. {_NO_FILES.format(app=app)}"
-        return Obstacle(Reason("paused", held_by), text, is_hold=True)
+        return Blocker(Reason("paused", held_by), text, is_hold=True)
     remaining = await remaining_in(attempt, draft, files)
     if not remaining:
         reason = Reason("paused", held_by)
         text = reason.text(app)
         if attempt.draft.is_by_hand:
             text += ", after you have committed them to the followed branch"
-        return Obstacle(reason, text, is_hold=True)
+        return Blocker(reason, text, is_hold=True)
     reason = Reason("paused-with-value", held_by)
     advice = "Correct or revert that first"
     if not remaining.unchanged:
         reason = Reason("paused-uncertain", held_by)
         advice = f"If that is corrected, run `registry release resume -force {app}`"
     text = f"{hold_text(app, held_by)}. The new files {remaining.text(has_names=True)}. {advice}"
-    return Obstacle(reason, text, is_hold=True)
+    return Blocker(reason, text, is_hold=True)
 
 
 async def resumption_refusal(attempt: Attempt) -> str:
@@ -130,21 +130,21 @@ async def resumption_refusal(attempt: Attempt) -> str:
     return f"{hold_text(app, held_by)}. The new files {fact}. {advice}"
 
 
-def _setback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
-    setback = last_setback(draft.app, reader)
-    return None if setback and _was_judged_by(attempt, setback, reader) else setback
+def _last_rollback(attempt: Attempt, draft: AppDraft, reader: Reader) -> Rollout | None:
+    withdrawn = last_rollback_of(draft.app, reader)
+    return None if withdrawn and _was_judged_by(attempt, withdrawn, reader) else withdrawn
 
 
-def _was_judged_by(attempt: Attempt, setback: Rollout, reader: Reader) -> bool:
-    """A queued release has been judged by earlier setbacks already, and may have been resumed."""
+def _was_judged_by(attempt: Attempt, withdrawn: Rollout, reader: Reader) -> bool:
+    """A queued release has been judged by earlier rollbacks already, and may have been resumed."""
     queued = get_release(reader, attempt.dequeued)
-    return queued is not None and setback.state_ms < queued.time_ms
+    return queued is not None and withdrawn.state_ms < queued.time_ms
 
 
-async def _is_reverted(attempt: Attempt, draft: AppDraft, setback: Rollout) -> bool:
+async def _is_reverted(attempt: Attempt, draft: AppDraft, withdrawn: Rollout) -> bool:
     """Whether the files that went back have been reverted since."""
     newest = await attempt.read(newest_files, draft.current)
-    if newest.number <= setback.files_number:
+    if newest.number <= withdrawn.files_number:
         return False
     return not await _differ(attempt, draft, newest.content, draft.old.content)
 
@@ -210,14 +210,14 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
     """
     proposal = attempt.proposal
     attempt.validate_rollback_right(app := proposal.resumed)
-    if proposal.is_immediate or proposal.terms or proposal.prunes:
+    if proposal.is_immediate or proposal.strategy or proposal.prunes:
         attempt.validate_right([app])
     draft = attempt.load(app, reader)
     current = draft.current
     newest = newest_files(current, reader)
     is_new = bool(newest.content.files) and newest.content != draft.old.content
-    setback = last_setback(app, reader)
-    is_left_out = setback or is_behind(reader, current, draft.old)
+    withdrawn = last_rollback_of(app, reader)
+    is_left_out = withdrawn or is_behind(reader, current, draft.old)
     if not (current.held_by or (current.is_known and is_new and is_left_out)):
         raise Conflict(f"nothing of {app} is held or waits: see `registry release status {app}`")
     if not (newest.content.files or proposal.is_forced):
@@ -226,8 +226,8 @@ def draft_resumption(attempt: Attempt, reader: Reader) -> Release | None:
         draft.edit = Edit(has_files=True)
         draft.new = replace(draft.old, content=newest.content, overrides=draft.base.overrides)
         draft.files_number = newest.number
-        if setback and setback.state in FAILURES:
-            attempt.plan.warn(app, _FAILED_BEFORE.format(number=setback.number))
+        if withdrawn and withdrawn.state in FAILURES:
+            attempt.plan.warn(app, _FAILED_BEFORE.format(number=withdrawn.number))
     if current.held_by:
         draft.hold_cause = ""
         draft.guarded_by = current.held_by if is_new else ""

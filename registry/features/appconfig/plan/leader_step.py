@@ -24,8 +24,8 @@ from registry.features.appconfig.plan.draft import AppDraft, digests_of, file_ch
 from registry.features.appconfig.plan.draft_files import Attempt, Conflict
 from registry.features.appconfig.plan.draft_overrides import draft_assignments
 from registry.features.appconfig.plan.holds import draft_resumption, resumption_refusal
-from registry.features.appconfig.plan.log_entry import PieceSender
-from registry.features.appconfig.plan.planner import Judge
+from registry.features.appconfig.plan.log_entry import ChunkSender
+from registry.features.appconfig.plan.planner import Planner
 from registry.features.appconfig.proposal import Proposal
 from registry.features.appconfig.rollout.fleet import attesting_nodes
 from registry.features.appconfig.store.apply_release import MOVED, PREPARE, ApplyRelease, Outcome
@@ -58,7 +58,7 @@ _TOO_SLOW: Final = Refused(
 )
 
 
-def steps(server: ServerParts, sender: PieceSender) -> list[WriteStep]:
+def steps(server: ServerParts, sender: ChunkSender) -> list[WriteStep]:
     return [
         WriteStep(PREPARE.name, PREPARE.commands, partial(_release, server, sender)),
         preparation("prepare commit", RecordCommit, partial(_prepare_commit, server)),
@@ -70,7 +70,7 @@ async def _prepare_commit(server: ServerParts, command: RecordCommit) -> RecordC
     return replace(command, commit=await read_on_snapshot(server.state.machine.snapshot(), read))
 
 
-async def _release(server: ServerParts, sender: PieceSender, write: Write, proceed: Proceed) -> Any:
+async def _release(server: ServerParts, sender: ChunkSender, write: Write, proceed: Proceed) -> Any:
     command = write.command
     assert isinstance(command, ApplyRelease)
     deadline_s = asyncio.get_running_loop().time() + ApplyRelease.takes_s
@@ -86,7 +86,7 @@ async def _release(server: ServerParts, sender: PieceSender, write: Write, proce
                         found = await _prepare(server, attempt, command)
                     if not isinstance(found, ApplyRelease):
                         return found
-                    await turn.enter_async_context(sender.sent(attempt.pieces))
+                    await turn.enter_async_context(sender.sent(attempt.chunks))
             except TimeoutError:
                 return _TOO_SLOW
             except Conflict as conflict:
@@ -140,7 +140,7 @@ async def _prepare(
     refusal = await resumption_refusal(attempt) if proposal.resumed else ""
     if refusal and not attempt.is_dry_run:
         return Refused(refusal, "conflict")
-    judge = Judge(
+    judge = Planner(
         attempt,
         attesting=attesting_nodes(server.members.pool.members()),
         judges=tuple(each.name for each in server.plugins().judges),
@@ -156,7 +156,7 @@ async def _prepare(
         if not attempt.is_dry_run:
             draft_rollback.validate_choice(attempt)
     await attempt.read(_describe, attempt, meanings)
-    prepared, attempt.pieces = await attempt.read(draft.prepared)
+    prepared, attempt.chunks = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
         await _describe_file_values(attempt, judge.room_bytes)
     if refusal:  # the plan still shows the changes, so that the user can decide
@@ -188,8 +188,8 @@ async def _prepare(
 async def _draft(server: ServerParts, attempt: Attempt, command: ApplyRelease) -> dict[str, str]:
     """Fill `attempt.draft` from the proposal. Return a description of each uploaded file's role."""
     proposal = attempt.proposal
-    if proposal.terms:
-        proposal.terms.validate()
+    if proposal.strategy:
+        proposal.strategy.validate()
     if proposal.upload or proposal.removes:
         draft_files.validate_repository(proposal.repository)
         attempt.plan.repository = proposal.repository

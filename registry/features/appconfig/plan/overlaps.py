@@ -20,10 +20,10 @@ from registry.features.appconfig.rollout.queue import (
     must_wait,
     next_in_queue,
     rest_of,
-    rollout_on_trial,
+    rollout_with_canaries,
 )
 from registry.features.appconfig.rollout.records import Rollout
-from registry.features.appconfig.rollout.storage import activity_of, trials_of
+from registry.features.appconfig.rollout.storage import activity_of, canaries_of
 from registry.features.appconfig.tables.edits import Edit, surviving
 from registry.features.appconfig.tables.objects import get_revision
 from registry.runtime.sandbox import in_sandbox
@@ -85,7 +85,7 @@ def _leaves_waiting(draft: AppDraft) -> bool:
 
 def _queue_or_join(attempt: Attempt, draft: AppDraft, rollout: Rollout, reader: Reader) -> None:
     app = draft.app
-    ahead = rollout_on_trial(reader, app)
+    ahead = rollout_with_canaries(reader, app)
     is_queued = False
     if rollout.state is State.WAITING:
         # In the queue it touches nothing, and the leader plans it afresh once it is approved.
@@ -132,10 +132,10 @@ async def _carry_on(attempt: Attempt, draft: AppDraft, rollout: Rollout) -> None
     assert pending is not None
     assert draft.new is not None
     rollout = replace(rollout, edits=(*draft.carried_edits, draft.edit))
-    old, new = ((each.terms.services, each.terms.exclude) for each in (pending, rollout))
+    old, new = ((each.strategy.services, each.strategy.exclude) for each in (pending, rollout))
     if rollout.state is State.RUNNING and old == new:
         found = await _compare(attempt, draft.app, draft.pending_revision, draft.new)
-        if set(found.unchanged).issuperset(await attempt.read(_profiles_on_trial, draft.app)):
+        if set(found.unchanged).issuperset(await attempt.read(_canary_profiles, draft.app)):
             rollout = replace(rollout, keeps_step=True)
             attempt.plan.warn(
                 draft.app,
@@ -192,19 +192,19 @@ async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
 
 def _replaced_revisions(pending: Rollout, reader: Reader) -> dict[int, Revision]:
     """Return the earlier releases on which instances stay until the rollout reaches them."""
-    numbers = {pending.target_of(it) for it in trials_of(reader, pending.app)} - {pending.number}
+    numbers = {pending.target_of(it) for it in canaries_of(reader, pending.app)} - {pending.number}
     pins = activity_of(reader, pending.app).pins
     return {it.number: get_revision(reader, it.revision) for it in pins if it.number in numbers}
 
 
-def _profiles_on_trial(app: str, reader: Reader) -> list[Profiles]:
+def _canary_profiles(app: str, reader: Reader) -> list[Profiles]:
     """Include the instances that have left the rollout, since they may only be restarting."""
-    tried = (each.instance.profiles for each in trials_of(reader, app))
+    tried = (each.instance.profiles for each in canaries_of(reader, app))
     return sorted({*reported_profiles(reader, app), *(it for it in tried if it is not None)})
 
 
 async def _compare(attempt: Attempt, app: str, old: Revision, new: Revision) -> Comparison:
-    case = await attempt.read(attempt.draft.case, app, old, new)
-    reported = (await attempt.read(_profiles_on_trial, app))[: comparison.REPORTED_MAX]
-    case = replace(case, reported=reported)
-    return await in_sandbox(attempt.tenant, comparison.compare, case, 0)
+    pair = await attempt.read(attempt.draft.pair, app, old, new)
+    reported = (await attempt.read(_canary_profiles, app))[: comparison.REPORTED_MAX]
+    pair = replace(pair, reported=reported)
+    return await in_sandbox(attempt.tenant, comparison.compare, pair, 0)

@@ -15,20 +15,20 @@ from registry.api_objects.release_plans import (
     StoppedObject,
 )
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS, Terms
+from registry.appconfig.files.rollout_strategy import DEFAULT_STRATEGY, RolloutStrategy
 from registry.appconfig.revisions import comparison, needless_overrides
-from registry.appconfig.revisions.comparison import Case, Comparison
+from registry.appconfig.revisions.comparison import Comparison, RevisionPair
 from registry.appconfig.revisions.profile_refusals import is_guarded, typo_text, typos_in
 from registry.appconfig.revisions.revision import EMPTY, Profiles, Revision
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.plan.approval_lockouts import locked_out_entries, lockout_text
 from registry.features.appconfig.plan.draft import AppDraft, drift
 from registry.features.appconfig.plan.draft_files import Attempt
-from registry.features.appconfig.plan.holds import Obstacle, obstacle_to, update_hold
+from registry.features.appconfig.plan.holds import Blocker, blocker_to, update_hold
 from registry.features.appconfig.plan.overlaps import coming_revisions, fit_in, overruled
 from registry.features.appconfig.proposal import PlannedApplication
 from registry.features.appconfig.rollout.fleet import reported_profiles
-from registry.features.appconfig.rollout.last_rollback import last_setback
+from registry.features.appconfig.rollout.last_rollback import last_rollback_of
 from registry.features.appconfig.rollout.queries import may_read_instance
 from registry.features.appconfig.rollout.records import Instance, Rollout
 from registry.features.appconfig.rollout.step_plan import Planned, plan_rollout
@@ -56,7 +56,7 @@ class KeptBack(InvalidInput):
 
 
 @dataclass(slots=True)
-class Judge:
+class Planner:
     attempt: Attempt
     attesting: Collection[str]  # the nodes whose agents can confirm that a health check has run
     judges: tuple[str, ...]  # the names of the rollout judges that plugins provide
@@ -73,17 +73,17 @@ class Judge:
         elif draft.removal_error:
             self._stop(draft, "invalid", [draft.removal_error])
         elif self.attempt.dequeued and draft.new is not None:
-            await self._judge_change(draft, draft.new)
+            await self._plan_change(draft, draft.new)
         elif draft.queue and (queued := await self.attempt.read(self._queued_already, draft)):
             self._describe_unfinished(queued, "continues")
         elif draft.pending and self._continues(draft):
             await fit_in(self.attempt, draft)
             self._describe_unfinished(draft.pending, "continues")
         elif draft.new is None or (draft.new == draft.old and not draft.is_removal):
-            await self._judge_no_change(draft)
+            await self._plan_no_change(draft)
         else:
             try:
-                await self._judge_change(draft, draft.new)
+                await self._plan_change(draft, draft.new)
             except OverLimit as error:
                 self._stop(draft, "invalid", [str(error)])
         await update_hold(self.attempt, draft)
@@ -121,7 +121,7 @@ class Judge:
                 )
             )
 
-    async def _judge_no_change(self, draft: AppDraft) -> None:
+    async def _plan_no_change(self, draft: AppDraft) -> None:
         """The proposal asks for what is served. That may end unfinished releases."""
         draft.ends_pending |= draft.pending is not None and draft.new is not None
         await fit_in(self.attempt, draft)
@@ -158,14 +158,14 @@ class Judge:
             return _values_of(new) == _values_of(draft.pending_revision)
         return new.content == draft.pending_revision.content
 
-    async def _judge_change(self, draft: AppDraft, new: Revision) -> None:
+    async def _plan_change(self, draft: AppDraft, new: Revision) -> None:
         attempt = self.attempt
         proposal = self.attempt.proposal
         has_files = draft.edit.has_files and not proposal.rollback
         if has_files and not all(each.secret for each in new.overrides):
-            case = replace(await attempt.read(self._case, draft, new), old=new)
+            pair = replace(await attempt.read(self._pair, draft, new), old=new)
             draft.new = new = await in_sandbox(
-                attempt.tenant, needless_overrides.without_contained, case
+                attempt.tenant, needless_overrides.without_contained, pair
             )
         if has_files and attempt.has_level_7 and new.content != draft.old.content:
             # Queued files keep the rule under which they were stored.
@@ -179,26 +179,26 @@ class Judge:
         if entries := await attempt.read(locked_out_entries, draft, new):
             self._stop(draft, "invalid", [lockout_text(new, entries)])
             return
-        case = await attempt.read(self._case, draft, new)
+        pair = await attempt.read(self._pair, draft, new)
         is_shown = await attempt.read(attempt.may_show, draft)
         room_bytes = self.room_bytes if is_shown else 0
-        found = await in_sandbox(attempt.tenant, comparison.compare, case, room_bytes)
+        found = await in_sandbox(attempt.tenant, comparison.compare, pair, room_bytes)
         if is_shown:
             self._describe_values(draft, new, found)
         attempt.plan.has_more |= not is_shown
         if self._is_stopped(draft, found):
             return
-        obstacle = None
+        blocker = None
         if has_files or (draft.is_removal and proposal.upload):
-            obstacle = await obstacle_to(attempt, draft, new.content)
-        if obstacle and not obstacle.ends_by_itself:
-            await self._keep_back(draft, new, obstacle)
+            blocker = await blocker_to(attempt, draft, new.content)
+        if blocker and not blocker.ends_by_itself:
+            await self._keep_back(draft, new, blocker)
             return
-        planned = await self._plan(draft, case, found)
+        planned = await self._plan(draft, pair, found)
         rollout = planned.rollout
-        if obstacle:
+        if blocker:
             rollout = replace(
-                rollout.in_state(rollout.state, obstacle.reason), wait_reason=obstacle.text
+                rollout.in_state(rollout.state, blocker.reason), wait_reason=blocker.text
             )
         if draft.needs_approval and await self._needs_approval(draft, new):
             if draft.is_removal and draft.running_edits:  # a removal cannot be queued
@@ -209,27 +209,27 @@ class Judge:
         await fit_in(attempt, draft)
         self._describe_rollout(draft, draft.rollout, planned.instances)
 
-    async def _keep_back(self, draft: AppDraft, new: Revision, obstacle: Obstacle) -> None:
+    async def _keep_back(self, draft: AppDraft, new: Revision, blocker: Blocker) -> None:
         """Leave the application on its release, and keep the files for `resume`."""
         attempt = self.attempt
         if attempt.dequeued:
-            raise KeptBack(draft.app, obstacle.reason)
+            raise KeptBack(draft.app, blocker.reason)
         attempt.plan.stopped.append(
-            StoppedObject(draft.app, "withdrawn", obstacle.text, obstacle.is_hold)
+            StoppedObject(draft.app, "withdrawn", blocker.text, blocker.is_hold)
         )
         draft.waits_for_resume = True
-        if obstacle.failed_release:
-            attempt.plan.failed_before[draft.app] = obstacle.failed_release
+        if blocker.failed_release:
+            attempt.plan.failed_before[draft.app] = blocker.failed_release
         if attempt.draft.tree or attempt.draft.is_by_hand:
             return
         # No directory is stored, as with `-app`, so only a rollout can store the files.
         if new.content != (await attempt.read(newest_files, draft.current)).content:
             rollout = Rollout(app=draft.app, former=draft.current.number)
-            draft.rollout = rollout.in_state(State.ABORTED, obstacle.reason)
+            draft.rollout = rollout.in_state(State.ABORTED, blocker.reason)
 
-    def _case(self, draft: AppDraft, new: Revision, reader: Reader) -> Case:
+    def _pair(self, draft: AppDraft, new: Revision, reader: Reader) -> RevisionPair:
         return replace(
-            self.attempt.draft.case(draft.app, draft.old, new, reader),
+            self.attempt.draft.pair(draft.app, draft.old, new, reader),
             reported=reported_profiles(reader, draft.app)[: comparison.REPORTED_MAX],
         )
 
@@ -266,7 +266,7 @@ class Judge:
             StoppedObject(draft.app, kind, "; ".join(errors[:_ERRORS_MAX]))
         )
 
-    async def _plan(self, draft: AppDraft, case: Case, found: Comparison) -> Planned:
+    async def _plan(self, draft: AppDraft, pair: RevisionPair, found: Comparison) -> Planned:
         attempt = self.attempt
         proposal = self.attempt.proposal
         rollout = Rollout(
@@ -278,16 +278,20 @@ class Judge:
             is_immediate=proposal.is_immediate,
             unchanged=tuple(found.unchanged),
         )
-        terms = (proposal.terms or Terms()).over(case.new.content.terms).over(DEFAULT_TERMS)
+        strategy = (
+            (proposal.strategy or RolloutStrategy())
+            .over(pair.new.content.strategy)
+            .over(DEFAULT_STRATEGY)
+        )
         if reason := self._reason_to_skip(draft, found):
             rollout = rollout.in_state(State.APPLIED, reason)
-            return Planned(replace(rollout, terms=replace(terms, steps=())), [])
-        for service in terms.services:  # the rollout's outcome reveals the service's health
+            return Planned(replace(rollout, strategy=replace(strategy, steps=())), [])
+        for service in strategy.services:  # the rollout's outcome reveals the service's health
             attempt.permissions.validate("service", service, "read")
         # The same salt chooses the same instances, so a repeated mistake harms no others.
-        earlier = draft.pending or await attempt.read(last_setback, draft.app)
+        earlier = draft.pending or await attempt.read(last_rollback_of, draft.app)
         salt = (earlier.salt if earlier else "") or self.salt
-        rollout = replace(rollout, terms=terms, salt=salt, judges=self.judges)
+        rollout = replace(rollout, strategy=strategy, salt=salt, judges=self.judges)
         return await attempt.read(plan_rollout, rollout, self.attesting)
 
     def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> Reason | None:
@@ -313,10 +317,10 @@ class Judge:
             pairs += ((each, draft.edit.repeat(new, each)) for each in coming)
         for before, after in pairs:
             if before.content.approval or after.content.approval:
-                case = await attempt.read(attempt.draft.case, draft.app, before, after)
-                guarded = await attempt.read(_guarded_sets, case)
+                pair = await attempt.read(attempt.draft.pair, draft.app, before, after)
+                guarded = await attempt.read(_guarded_sets, pair)
                 if len(guarded) > comparison.REPORTED_MAX or await in_sandbox(
-                    attempt.tenant, comparison.needs_approval, replace(case, reported=guarded)
+                    attempt.tenant, comparison.needs_approval, replace(pair, reported=guarded)
                 ):
                     return True
         return False
@@ -377,7 +381,7 @@ class Judge:
                 replaces=draft.pending.number if draft.pending and not goes_on else 0,
                 rollback_of=draft.rollback_of,
                 steps=steps,
-                bake_ms=rollout.terms.bake_ms if steps else 0,
+                bake_ms=rollout.strategy.bake_ms if steps else 0,
                 gaps=list(rollout.gaps),
             )
         )
@@ -390,15 +394,15 @@ def _refused_instance(draft: AppDraft, new: Revision, reader: Reader) -> str:
     return typo_text(draft.app, *min(typos)) if typos else ""
 
 
-def _guarded_sets(case: Case, reader: Reader) -> list[Profiles]:
+def _guarded_sets(pair: RevisionPair, reader: Reader) -> list[Profiles]:
     """Return the sets of profiles that instances report, and that include an approved set.
 
     They count only for a revision that serves such a set without listing it.
     """
-    if case.old.needs_listing and case.new.needs_listing:
+    if pair.old.needs_listing and pair.new.needs_listing:
         return []
-    contents = case.old.content, case.new.content
-    reported = reported_profiles(reader, case.app)
+    contents = pair.old.content, pair.new.content
+    reported = reported_profiles(reader, pair.app)
     return [each for each in reported if any(is_guarded(it, each) for it in contents)]
 
 

@@ -16,8 +16,8 @@ from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.plan.draft import AppDraft
 from registry.features.appconfig.plan.draft_files import Attempt
-from registry.features.appconfig.plan.log_entry import Packed, PieceSender
-from registry.features.appconfig.plan.planner import Judge, KeptBack
+from registry.features.appconfig.plan.log_entry import ChunkSender, Packed
+from registry.features.appconfig.plan.planner import KeptBack, Planner
 from registry.features.appconfig.proposal import Proposal
 from registry.features.appconfig.rollout import storage
 from registry.features.appconfig.rollout.fleet import attesting_nodes
@@ -28,7 +28,7 @@ from registry.features.appconfig.tables import releases
 from registry.features.appconfig.tables.objects import get_revision
 from registry.features.appconfig.tables.permissions import name_of
 from registry.features.appconfig.tables.reports import reports_topic
-from registry.features.appconfig.tables.served_releases import CURRENT, member_services
+from registry.features.appconfig.tables.served_releases import SERVED_RELEASES, member_services
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
 from registry.state.catalog.records import service_topic
@@ -43,7 +43,7 @@ _TENANT: Final = "queued releases"
 _INVALID: Final = "it was no longer valid when its turn came: make it again to see why"
 
 
-async def run_queues(server: ServerParts, sender: PieceSender) -> None:
+async def run_queues(server: ServerParts, sender: ChunkSender) -> None:
     """Begin queued releases until cancelled."""
     machine = server.state.machine
     topics = list[Topic]()
@@ -54,7 +54,7 @@ async def run_queues(server: ServerParts, sender: PieceSender) -> None:
                 with closing(machine.snapshot()) as snapshot:
                     found = await _prepare(server, app, snapshot)
                 if found is not None:
-                    async with sender.sent(found.pieces):
+                    async with sender.sent(found.chunks):
                         await server.state.propose(ApplyRelease(prepared=found.prepared))
             if not due and health == topics:
                 await changed.event.wait()
@@ -64,7 +64,7 @@ async def run_queues(server: ServerParts, sender: PieceSender) -> None:
 
 def _due_applications(reader: Reader) -> tuple[list[str], list[Topic]]:
     """Also return the topics of the instances for whose recovery some files wait."""
-    rows = [each for each in CURRENT.scan(reader) if each.queue]
+    rows = [each for each in SERVED_RELEASES.scan(reader) if each.queue]
     waiting = [
         it for it in rows if any(each.wait_reason for each in queued_rollouts(reader, it.app))
     ]
@@ -81,14 +81,16 @@ async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Packed 
     attesting = attesting_nodes(server.members.pool.members())
     judges = tuple(each.name for each in server.plugins().judges)
     try:
-        await Judge(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).judge(draft)
-        prepared, attempt.pieces = await attempt.read(attempt.draft.prepared)
+        await Planner(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).judge(
+            draft
+        )
+        prepared, attempt.chunks = await attempt.read(attempt.draft.prepared)
     except (InvalidInput, OverLimit) as error:
         # Any other text may quote a value, so it is not stored.
         reason = error.reason if isinstance(error, KeptBack) else Reason(detail=_INVALID)
         ended = replace(queued.in_state(State.ABORTED, reason), is_queued=False)
         prepared = Prepared(expected={app: draft.current.modify_index}, rollouts=(ended,))
-    return Packed(replace(prepared, makes_release=False, dequeued=queued.number), attempt.pieces)
+    return Packed(replace(prepared, makes_release=False, dequeued=queued.number), attempt.chunks)
 
 
 def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
@@ -96,7 +98,7 @@ def _draft(attempt: Attempt, queued: Rollout, reader: Reader) -> AppDraft:
     attempt.proposal = Proposal(
         rollback=queued.app if queued.rollback_of else "",
         is_immediate=queued.is_immediate,
-        terms=replace(queued.terms, services=(), exclude=()),
+        strategy=replace(queued.strategy, services=(), exclude=()),
     )
     if (release := releases.get_release(reader, queued.number)) and release.author:
         attempt.caller = name_of(reader, release.author.accessor_id) or release.requester

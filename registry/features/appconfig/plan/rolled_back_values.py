@@ -19,7 +19,7 @@ from registry.features.appconfig.rollout.storage import rollouts_of
 from registry.features.appconfig.store.history import served_releases
 from registry.features.appconfig.tables.objects import get_revision
 from registry.features.appconfig.tables.releases import get_release
-from registry.features.appconfig.tables.served_releases import Current
+from registry.features.appconfig.tables.served_releases import ServedRelease
 from registry.runtime.sandbox import in_sandbox
 from registry.storage.store import Reader
 from registry.values.text.quote import first_few
@@ -47,26 +47,28 @@ class Remaining(NamedTuple):
 
 async def remaining_in(attempt: Attempt, draft: AppDraft, files: Content) -> Remaining:
     served = Revision(draft.old.content)
-    later = await attempt.read(attempt.case_in_use, draft, served, Revision(files))
+    later = await attempt.read(attempt.pair_in_use, draft, served, Revision(files))
     later = await attempt.read(_with_whole_files, attempt, later)
     unchanged, uncertain = set[str](), set[str]()
     for each in await attempt.read(_rolled_back_files, draft.current):
         earlier = None
         if each.files:
-            earlier = await attempt.read(attempt.draft.case, draft.app, served, Revision(each))
+            earlier = await attempt.read(attempt.draft.pair, draft.app, served, Revision(each))
             earlier = await attempt.read(_with_whole_files, attempt, earlier)
         names = await in_sandbox(attempt.tenant, rollback_remains.rolled_back, earlier, later)
         (unchanged if earlier else uncertain).update(names)
     return Remaining(sorted(unchanged), sorted(uncertain - unchanged))
 
 
-def _with_whole_files(attempt: Attempt, case: comparison.Case, reader: Reader) -> comparison.Case:
+def _with_whole_files(
+    attempt: Attempt, pair: comparison.RevisionPair, reader: Reader
+) -> comparison.RevisionPair:
     """Add the text of all whole files. A reader may get another file although no file changes."""
-    digests = {it.digest for each in (case.old, case.new) for it in each.content.files if it.name}
-    return replace(case, objects=case.objects | attempt.draft.packed(digests, reader))
+    digests = {it.digest for each in (pair.old, pair.new) for it in each.content.files if it.name}
+    return replace(pair, objects=pair.objects | attempt.draft.packed(digests, reader))
 
 
-def _rolled_back_files(current: Current, reader: Reader) -> list[Content]:
+def _rolled_back_files(current: ServedRelease, reader: Reader) -> list[Content]:
     """Return the last rolled-back files, and all that are newer than the served files.
 
     An empty `Content` stands for files that are no longer stored.
@@ -94,7 +96,9 @@ def _rolled_back_files(current: Current, reader: Reader) -> list[Content]:
     return versions
 
 
-def _last_rolled_back(history: list[Rollout], current: Current, reader: Reader) -> list[Content]:
+def _last_rolled_back(
+    history: list[Rollout], current: ServedRelease, reader: Reader
+) -> list[Content]:
     """Return the files that went back last, if stored. A correction may have been served since."""
     for each in reversed(history):
         has_files = any(edit.has_files for edit in each.edits)

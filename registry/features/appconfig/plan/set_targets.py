@@ -19,7 +19,7 @@ from registry.features.appconfig.tables.objects import get_revision, get_tree
 from registry.features.appconfig.tables.permissions import may_list
 from registry.features.appconfig.tables.reports import REPORTS, reporter_at
 from registry.features.appconfig.tables.repositories import REPOSITORIES, head_of
-from registry.features.appconfig.tables.served_releases import CURRENT
+from registry.features.appconfig.tables.served_releases import SERVED_RELEASES
 from registry.spelling import closest_name, did_you_mean
 from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
@@ -38,7 +38,7 @@ def unknown_application_error(
     if draft.current.has_row or _has_instance(app, reader):
         return None
     trees = (get_tree(reader, each.tree) for each in REPOSITORIES.scan(reader))
-    names = {row.app for row in CURRENT.scan(reader)}.union(*map(named_in, trees))
+    names = {row.app for row in SERVED_RELEASES.scan(reader)}.union(*map(named_in, trees))
     if app in names:
         return None
     visible = (name for name in sorted(names) if may_list(permissions, name))

@@ -28,7 +28,7 @@ from registry.appconfig.revisions import file_diffs
 from registry.appconfig.revisions.comparison import (
     CHANGES_BYTES_MAX,
     REPORTED_MAX,
-    Case,
+    RevisionPair,
     compare,
     file_values,
     needed_objects,
@@ -332,8 +332,8 @@ async def _compared(tenant: str, stored: StoredRelease) -> Plan:
         await asyncio.sleep(0)
         if old != new and room_bytes >= 0:
             objects = {each: stored.objects[each] for each in needed_objects(old, new)}
-            case = Case(app, old, new, objects, reported=reported[:REPORTED_MAX])
-            compared = await in_sandbox(tenant, compare, case, room_bytes)
+            pair = RevisionPair(app, old, new, objects, reported=reported[:REPORTED_MAX])
+            compared = await in_sandbox(tenant, compare, pair, room_bytes)
             found.changes += compared.changes
             found.warnings += (f"{app}: {each}" for each in compared.warnings)
             room_bytes = compared.room_bytes

@@ -174,7 +174,7 @@ class ReleaseBody(DirectoryBody, frozen=True):
             keeps_own=self.keep_own,
             undone=self.rollback.release if self.rollback else None,
             is_immediate=self.now,
-            terms=self.rollout.terms() if self.rollout else None,
+            strategy=self.rollout.strategy() if self.rollout else None,
         )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from registry.features.appconfig.rollout.fleet import Candidate
-from registry.features.appconfig.rollout.records import LEFT, Instance, Rollout, Trial
+from registry.features.appconfig.rollout.records import LEFT, Canary, Instance, Rollout
 from registry.values.catalog import PASSING
 
 #: At most one in this many instances restarts at a time, both per service and per group.
@@ -23,8 +23,8 @@ class Group(NamedTuple):
     """The instances of a service with the same profiles."""
 
     service: str
-    present: Sequence[Trial]  # the instances that have got the release and have not left
-    departed: Sequence[Trial]  # the instances that have left during this step
+    present: Sequence[Canary]  # the instances that have got the release and have not left
+    departed: Sequence[Canary]  # the instances that have left during this step
     eligible: Sequence[Candidate]  # the instances that may get the release next, best first
     is_transient: bool = False  # whether its instances may all end, as jobs do; see `groups_of`
 
@@ -71,22 +71,24 @@ class Group(NamedTuple):
         return [each for each in self.eligible if each is not spared]
 
 
-def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]) -> list[Group]:
+def groups_of(
+    rollout: Rollout, canaries: Sequence[Canary], fleet: Sequence[Candidate]
+) -> list[Group]:
     """Group a rollout's instances by service and profiles.
 
-    `trials` may include instances that still run an earlier, replaced release.
+    `canaries` may include instances that still run an earlier, replaced release.
 
     A service that has joined only by its reports may consist of jobs, or scale to zero. So its
     departures count only while the release could still take an older instance of that group.
     """
     named, excluded = rollout.named_services, rollout.excluded_services
-    trials = [trial for trial in trials if trial.instance.group[0] not in excluded]
-    taken = {trial.instance.place for trial in trials if trial.number == rollout.number}
+    canaries = [canary for canary in canaries if canary.instance.group[0] not in excluded]
+    taken = {canary.instance.place for canary in canaries if canary.number == rollout.number}
     serving = (candidate.instance for candidate in fleet if candidate.is_serving)
     at_risk = {it.group for it in serving if not (it.is_new or it.place in taken)}
-    changed = (each for each in trials if each.instance.profiles not in rollout.unchanged)
+    changed = (each for each in canaries if each.instance.profiles not in rollout.unchanged)
     by_group = grouped(changed, lambda each: each.instance.group)
-    eligible = grouped(_eligible(rollout, trials, fleet), lambda each: each.instance.group)
+    eligible = grouped(_eligible(rollout, canaries, fleet), lambda each: each.instance.group)
     groups = []
     for key in {**by_group, **eligible}:
         own = [each for each in by_group.get(key, ()) if each.number == rollout.number]
@@ -94,13 +96,13 @@ def groups_of(rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candida
         departed = [each for each in own if each.has_left and each.has_served]
         candidates = eligible.get(key, [])
         if is_transient := key[0] not in named and key not in at_risk:
-            departed = [trial for trial in departed if trial.error]
+            departed = [canary for canary in departed if canary.error]
         groups.append(Group(key[0], present, departed, candidates, is_transient))
     return groups
 
 
 def _eligible(
-    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
+    rollout: Rollout, canaries: Sequence[Canary], fleet: Sequence[Candidate]
 ) -> list[Candidate]:
     """Return the instances that may get the release next, best first.
 
@@ -109,8 +111,8 @@ def _eligible(
     instances are preferred, because a deployment is least likely to replace them. Ties are broken
     in a different order for each release.
     """
-    earlier = {it.instance.place: it for it in trials if it.number != rollout.number}
-    taken = {it.instance.place for it in trials if it.number == rollout.number}
+    earlier = {it.instance.place: it for it in canaries if it.number != rollout.number}
+    taken = {it.instance.place for it in canaries if it.number == rollout.number}
     found = {it.instance.place: it for it in fleet if it.is_serving and it.instance.follows}
     for place, each in earlier.items():
         if each.is_critical or (each.has_left and each.has_served):
@@ -119,9 +121,9 @@ def _eligible(
     def rank(each: Candidate) -> tuple[int | bytes, ...]:
         it = each.instance
         order = hashlib.sha256(f"{rollout.salt} {it.node} {it.id}".encode()).digest()
-        trial = earlier.get(it.place)
-        number = trial.number if trial else 0
-        has_new_warning = trial is not None and trial.has_new_warning
+        canary = earlier.get(it.place)
+        number = canary.number if canary else 0
+        has_new_warning = canary is not None and canary.has_new_warning
         harm = -number, each.is_serving, each.health in LEFT, not has_new_warning
         weakness = not it.has_checks, each.health != PASSING, not it.is_attested
         return *harm, *weakness, not it.is_new, order

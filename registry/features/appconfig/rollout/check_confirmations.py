@@ -5,7 +5,7 @@ from typing import Annotated, Final, override
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
-from registry.features.appconfig.rollout.storage import TRIALS, asked_topic, put_trial
+from registry.features.appconfig.rollout.storage import CANARIES, asked_topic, put_canary
 from registry.features.appconfig.tables.reports import bucket_of
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Command, Query, Transaction
@@ -35,7 +35,7 @@ class AskedChecks(
 
     @override
     def run(self, reader: Reader) -> tuple[int, list[tuple[int, int]]]:
-        asked = (each for each in TRIALS.scan(reader, fold(self.node)) if each.asked_index)
+        asked = (each for each in CANARIES.scan(reader, fold(self.node)) if each.asked_index)
         return 0, sorted({(bucket_of(each.instance.id), each.asked_index) for each in asked})
 
     @override
@@ -62,6 +62,6 @@ class ConfirmChecks(Command[None], tag="config-confirm-checks", frozen=True, kw_
         for instance, index in self.instances:
             service = get_service(tx, self.node, instance)
             if index and service is not None and service.name == self.service:
-                for trial in list(TRIALS.scan(tx, fold(self.node), fold(instance))):
-                    if trial.asked_index == index:
-                        put_trial(tx, trial, replace(trial, asked_index=0))
+                for canary in list(CANARIES.scan(tx, fold(self.node), fold(instance))):
+                    if canary.asked_index == index:
+                        put_canary(tx, canary, replace(canary, asked_index=0))

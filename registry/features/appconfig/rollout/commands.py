@@ -22,24 +22,24 @@ from registry.features.appconfig.rollout.records import (
     CONFIRMING,
     RETURNING,
     STARTING,
+    Canary,
     Gap,
     Instance,
     Phase,
     Place,
     Rollout,
     Step,
-    Trial,
 )
 from registry.features.appconfig.rollout.step_plan import with_first_state
 from registry.features.appconfig.rollout.storage import (
-    TRIALS,
+    CANARIES,
     attended_rollout,
+    canaries_of,
     get_rollout,
     in_phase,
     note_rollout,
+    put_canary,
     put_rollout,
-    put_trial,
-    trials_of,
     unfinished_rollout,
 )
 from registry.features.appconfig.tables.permissions import (
@@ -57,7 +57,7 @@ from registry.features.appconfig.tables.releases import (
     touch_release,
     unknown_release,
 )
-from registry.features.appconfig.tables.served_releases import current_of, put_current
+from registry.features.appconfig.tables.served_releases import put_served_release, served_release_of
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Refused, Transaction
 from registry.state.level import state_level
@@ -259,7 +259,7 @@ class AbandonRollout(LeaderCommand, tag="config-rollout-abandon", frozen=True, k
 class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, kw_only=True):
     """Move a rollout to another step or phase, or switch instances to another release.
 
-    `deciding.Advance` describes the fields. A non-empty `reason` makes the rollout wait.
+    `decisions.Advance` describes the fields. A non-empty `reason` makes the rollout wait.
     """
 
     step: Unsigned
@@ -300,36 +300,36 @@ class AdvanceRollout(LeaderCommand, tag="config-rollout-advance", frozen=True, k
             note_rollout(tx, new, "held" if new.wait_reason else "resumed", new.wait_reason)
         if self.taken or self.freed:
             self._take(tx, new)
-        for trial in filter(None, [TRIALS.get(tx, *place, self.app) for place in self.baked]):
-            put_trial(tx, trial, _asked_again(tx, new, trial))
+        for canary in filter(None, [CANARIES.get(tx, *place, self.app) for place in self.baked]):
+            put_canary(tx, canary, _asked_again(tx, new, canary))
         put_rollout(tx, new)
 
     def _take(self, tx: Transaction, rollout: Rollout) -> None:
         freed = set(self.freed)
-        trials = [each for each in trials_of(tx, self.app) if each.instance.place not in freed]
-        is_first = all(it.step < rollout.step for it in trials if it.number == rollout.number)
+        canaries = [each for each in canaries_of(tx, self.app) if each.instance.place not in freed]
+        is_first = all(it.step < rollout.step for it in canaries if it.number == rollout.number)
         if self.taken and is_first and rollout.phase == STARTING:
             number, count = rollout.step_number, max(1, len(rollout.planned_steps))
             if state_level(tx) < _PLANNED_STEPS_LEVEL:
                 number, count = rollout.step + 1, rollout.steps
             note_rollout(tx, rollout, "step", f"step {number} of {count} begins")
-        take(tx, rollout, list(self.taken), trials)
+        take(tx, rollout, list(self.taken), canaries)
 
 
 def _forget_departures(tx: Transaction, app: str) -> None:
-    for trial in trials_of(tx, app):
-        if trial.has_left and trial.has_served:
-            put_trial(tx, trial, replace(trial, has_served=False))
+    for canary in canaries_of(tx, app):
+        if canary.has_left and canary.has_served:
+            put_canary(tx, canary, replace(canary, has_served=False))
 
 
-def _asked_again(tx: Transaction, rollout: Rollout, trial: Trial) -> Trial:
-    asked_index = tx.index if trial.instance.is_attested else 0
-    return replace(trial, baked_index=rollout.phase_index, asked_index=asked_index)
+def _asked_again(tx: Transaction, rollout: Rollout, canary: Canary) -> Canary:
+    asked_index = tx.index if canary.instance.is_attested else 0
+    return replace(canary, baked_index=rollout.phase_index, asked_index=asked_index)
 
 
 def _begin_phase(tx: Transaction, rollout: Rollout) -> Rollout:
     if rollout.phase != BAKING or rollout.is_open or not rollout.is_last_step:
         return rollout
-    put_current(tx, replace(current_of(tx, rollout.app), is_open=True))
+    put_served_release(tx, replace(served_release_of(tx, rollout.app), is_open=True))
     note_rollout(tx, rollout, "step", "released to all instances; watching their health")
     return opened(tx, rollout)

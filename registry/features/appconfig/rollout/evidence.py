@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.characters import SPACES
 from registry.features.appconfig.rollout.fleet import own_health
-from registry.features.appconfig.rollout.records import GONE, SERVING, Instance, Trial
+from registry.features.appconfig.rollout.records import GONE, SERVING, Canary, Instance
 from registry.features.appconfig.rollout.storage import (
-    TRIALS,
+    CANARIES,
     get_rollout,
-    has_any_trial,
+    has_any_canary,
+    put_canary,
     put_rollout,
-    put_trial,
     unfinished_rollout,
 )
 from registry.features.appconfig.tables.reports import APPLIED, REPORTS, Report
@@ -33,10 +33,10 @@ _PASSING_LEVEL: Final = 5  # the feature level of `Instance.was_passing`
 
 @CatalogListener
 def after_command(tx: Transaction) -> None:
-    if has_any_trial(tx):
+    if has_any_canary(tx):
         for key in _touched(tx):
-            for trial in list(TRIALS.scan(tx, *key)):
-                _record(tx, trial, _with_health(tx, trial))
+            for canary in list(CANARIES.scan(tx, *key)):
+                _record(tx, canary, _with_health(tx, canary))
 
 
 def _touched(tx: Transaction) -> list[tuple[str, ...]]:
@@ -57,12 +57,12 @@ def _effect(reader: Reader, check: Check) -> tuple[str, str, str]:
     return check.status, check.service_id, check.output if has_output else ""
 
 
-def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Trial:
+def new_canary(tx: Transaction, instance: Instance, number: int, step: int = 0) -> Canary:
     """Create the record that tracks an instance on release `number`, from its health and report."""
     checks = _checks_of(tx, instance)
     health = GONE if checks is None else own_health(checks)
     was_passing = health == PASSING and state_level(tx) >= _PASSING_LEVEL
-    trial = Trial(
+    canary = Canary(
         instance=replace(instance, is_restart_problem=None, was_passing=was_passing),
         number=number,
         step=step,
@@ -72,14 +72,14 @@ def new_trial(tx: Transaction, instance: Instance, number: int, step: int = 0) -
         is_starting=health not in SERVING,
         has_served=health in SERVING,
     )
-    trial = _with_problem(tx, trial, checks)
+    canary = _with_problem(tx, canary, checks)
     report = REPORTS.get(tx, instance.app, *instance.place)
-    return _with_report(trial, report, is_new_error=False) if report else trial
+    return _with_report(canary, report, is_new_error=False) if report else canary
 
 
 def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool) -> None:
     """Record that an instance runs a release, and perhaps has just rejected a newer one."""
-    if (old := TRIALS.get(tx, fold(report.node), fold(report.instance), app)) is None:
+    if (old := CANARIES.get(tx, fold(report.node), fold(report.instance), app)) is None:
         return
     if state_level(tx) >= 2 and fold(report.service) != fold(old.instance.service):
         return  # an instance of another service has taken over the id
@@ -93,28 +93,28 @@ def note_report(tx: Transaction, app: str, report: Report, *, is_repeated: bool)
 
 
 def _with_report(
-    trial: Trial, report: Report, *, is_new_error: bool, first_number: int = 0
-) -> Trial:
-    """Copy an instance's reported release, profiles and error into its `Trial`.
+    canary: Canary, report: Report, *, is_new_error: bool, first_number: int = 0
+) -> Canary:
+    """Copy an instance's reported release, profiles and error into its `Canary`.
 
     A new error that names no release is blamed on the release being rolled out. `first_number` is
-    that of the trial's rollout.
+    that of the canary's rollout.
     """
-    numbers = range(first_number or trial.number, trial.number + 1)
+    numbers = range(first_number or canary.number, canary.number + 1)
     is_meant = report.rejected in numbers if report.rejected else is_new_error
     has_release = report.release in numbers
     # An instance that started with this release may only now report that it reloads changes.
-    follows = trial.instance.follows or (report.follows and has_release)
+    follows = canary.instance.follows or (report.follows and has_release)
     return replace(
-        trial,
-        instance=replace(trial.instance, profiles=report.profiles, follows=follows),
+        canary,
+        instance=replace(canary.instance, profiles=report.profiles, follows=follows),
         has_release=has_release,
         has_applied=has_release and report.state == APPLIED,
-        error=trial.error or (report.error if is_meant else ""),
+        error=canary.error or (report.error if is_meant else ""),
     )
 
 
-def _with_health(tx: Transaction, old: Trial) -> Trial:
+def _with_health(tx: Transaction, old: Canary) -> Canary:
     checks = _checks_of(tx, old.instance)
     new = replace(old, health=GONE if checks is None else own_health(checks))
     # Deregistered: the report is gone, and an instance that reuses the id is a new process.
@@ -135,10 +135,10 @@ def _with_health(tx: Transaction, old: Trial) -> Trial:
     )
 
 
-def _record(tx: Transaction, old: Trial, new: Trial) -> None:
+def _record(tx: Transaction, old: Canary, new: Canary) -> None:
     if new == old:
         return
-    put_trial(tx, old, new)
+    put_canary(tx, old, new)
     is_bad_news = old.runs_release and not new.runs_release
     is_bad_news |= new.has_new_warning and not old.has_new_warning
     if is_bad_news and (rollout := unfinished_rollout(tx, new.instance.app)) is not None:
@@ -155,19 +155,19 @@ def _checks_of(reader: Reader, instance: Instance) -> list[Check] | None:
     return [*checks_of_instance(reader, service), *node_level_checks(reader, service.node)]
 
 
-def _with_problem(reader: Reader, trial: Trial, checks: list[Check] | None) -> Trial:
+def _with_problem(reader: Reader, canary: Canary, checks: list[Check] | None) -> Canary:
     """Record why an instance is unhealthy. A healthy instance keeps its last problem."""
     has_fields = state_level(reader) >= FIELDS_LEVEL
     problem, is_restart = "it was deregistered", False
     if checks is not None:
         failing = (each for each in checks if each.status == CRITICAL)
         if own_health(checks) in SERVING or (check := next(failing, None)) is None:
-            return trial
+            return canary
         is_restart = is_restart_id(check.check_id)
         problem = _shortened(check.output if is_restart and has_fields else _failure_text(check))
     if has_fields:
-        trial = replace(trial, instance=replace(trial.instance, is_restart_problem=is_restart))
-    return replace(trial, problem=problem)
+        canary = replace(canary, instance=replace(canary.instance, is_restart_problem=is_restart))
+    return replace(canary, problem=problem)
 
 
 def _failure_text(check: Check) -> str:

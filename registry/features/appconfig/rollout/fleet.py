@@ -9,14 +9,14 @@ from registry.features.appconfig.rollout.records import (
     GONE,
     LEFT,
     SERVING,
+    Canary,
     Instance,
     Place,
     Rollout,
-    Trial,
 )
 from registry.features.appconfig.tables.reports import REPORTS, Report, reporting_services
 from registry.features.appconfig.tables.served_releases import (
-    Current,
+    ServedRelease,
     member_services,
     named_services,
 )
@@ -109,7 +109,7 @@ def _members(
 
 
 def instances_of_application(
-    reader: Reader, current: Current, permissions: Permissions = ALL_PERMISSIONS
+    reader: Reader, current: ServedRelease, permissions: Permissions = ALL_PERMISSIONS
 ) -> dict[Place, InstanceHealth]:
     """Return the instances that the token may read, also those that rollouts exclude."""
     services = sorted(member_services(reader, current))
@@ -135,10 +135,12 @@ def read_fleet(
     ]
 
 
-def count_departures(rollout: Rollout, trials: Iterable[Trial], fleet: Iterable[Candidate]) -> int:
+def count_departures(
+    rollout: Rollout, canaries: Iterable[Canary], fleet: Iterable[Candidate]
+) -> int:
     """Count the instances that have left with the release, also those that were down before."""
     present = {each.instance.place for each in fleet if each.health not in LEFT}
-    left = {it.instance.place for it in trials if it.number == rollout.number and it.has_left}
+    left = {it.instance.place for it in canaries if it.number == rollout.number and it.has_left}
     return len(left | (set(rollout.down) - present))
 
 
@@ -147,7 +149,7 @@ def reported_profiles(reader: Reader, app: str) -> list[Profiles]:
     return sorted({each.profiles for each in REPORTS.scan(reader, app)})
 
 
-def profiles_in_use(current: Current, reader: Reader) -> list[Profiles]:
+def profiles_in_use(current: ServedRelease, reader: Reader) -> list[Profiles]:
     """The sets of profiles of an application's instances; empty if any has not reported."""
     places = instances_of_application(reader, current)
     reports = [REPORTS.get(reader, current.app, *place) for place in places]

@@ -12,7 +12,7 @@ from registry.errors import RegistryError
 from registry.features.appconfig.rollout.decisions import Judgement, Stopwatch
 from registry.features.appconfig.rollout.fleet import read_fleet
 from registry.features.appconfig.rollout.records import BAKING, CONFIRMING, Instance, Rollout
-from registry.features.appconfig.rollout.storage import attended_rollout, trials_of
+from registry.features.appconfig.rollout.storage import attended_rollout, canaries_of
 from registry.hooks import RolloutInstance, RolloutJudge, RolloutStep, StepVerdict
 from registry.server.extensions import ServerParts
 from registry.server.long_reads import read_on_snapshot
@@ -38,7 +38,7 @@ class Question(NamedTuple):
         if not rollout.judges or rollout.phase not in (BAKING, CONFIRMING):
             return cls()
         since = rollout.phase_index
-        is_baked = rollout.phase == CONFIRMING or watch.has_passed(rollout.terms.bake_ms, since)
+        is_baked = rollout.phase == CONFIRMING or watch.has_passed(rollout.strategy.bake_ms, since)
         return cls(rollout.judges, since, is_baked)
 
 
@@ -151,9 +151,9 @@ def _step(app: str, number: int, question: Question, reader: Reader) -> RolloutS
     rollout = attended_rollout(reader, app)
     if rollout is None or (rollout.number, rollout.phase_index) != (number, question.phase_index):
         return None
-    trials = trials_of(reader, app)
-    taken = {each.instance.place for each in trials}
-    own = [each.instance for each in trials if each.number == number and not each.has_left]
+    canaries = canaries_of(reader, app)
+    taken = {each.instance.place for each in canaries}
+    own = [each.instance for each in canaries if each.number == number and not each.has_left]
     fleet = () if rollout.is_open else read_fleet(reader, rollout)
     healthy = (each.instance for each in fleet if each.is_serving)
     step = RolloutStep(

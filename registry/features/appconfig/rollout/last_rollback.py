@@ -4,10 +4,10 @@ from typing import Final
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollout.fleet import read_fleet
-from registry.features.appconfig.rollout.records import Rollout, Trial
+from registry.features.appconfig.rollout.records import Canary, Rollout
 from registry.features.appconfig.rollout.storage import RESULTS, rollouts_of
 from registry.features.appconfig.tables.releases import part_of
-from registry.features.appconfig.tables.served_releases import current_of
+from registry.features.appconfig.tables.served_releases import served_release_of
 from registry.storage.store import Reader
 from registry.values.catalog import CRITICAL
 
@@ -15,9 +15,9 @@ from registry.values.catalog import CRITICAL
 FAILURES: Final = (State.FAILED, State.UNCONFIRMED)
 
 
-def last_setback(app: str, reader: Reader) -> Rollout | None:
+def last_rollback_of(app: str, reader: Reader) -> Rollout | None:
     """Return the rollout that last tried newer files than those served, if it was taken back."""
-    served = current_of(reader, app).files_number
+    served = served_release_of(reader, app).files_number
     for each in reversed(rollouts_of(reader, app)):
         if each.is_removal and each.state.is_published:  # its history has begun again
             break
@@ -27,24 +27,26 @@ def last_setback(app: str, reader: Reader) -> Rollout | None:
     return None
 
 
-def trials_in(setback: Rollout | None, reader: Reader) -> tuple[Trial, ...]:
+def canaries_in(withdrawn: Rollout | None, reader: Reader) -> tuple[Canary, ...]:
     """Return the instances that had the files, as they were at the end of the rollout."""
-    evidence = RESULTS.get(reader, setback.app, part_of(setback.number)) if setback else None
-    return evidence.trials if evidence else ()
+    evidence = RESULTS.get(reader, withdrawn.app, part_of(withdrawn.number)) if withdrawn else None
+    return evidence.canaries if evidence else ()
 
 
-def is_harm_lasting(setback: Rollout | None, reader: Reader) -> bool:
+def is_harm_lasting(withdrawn: Rollout | None, reader: Reader) -> bool:
     """Whether an instance on which this rollout has failed is still critical, or has left.
 
     One canary that has returned or is new makes up for all departures of its group, because a
     program that keeps crashing may leave under many ids.
     """
-    if setback is None or setback.state not in FAILURES:
+    if withdrawn is None or withdrawn.state not in FAILURES:
         return False
     # An instance that left in an earlier step has been replaced already.
-    trials = (each for each in trials_in(setback, reader) if each.has_served or not each.has_left)
-    harmed = {each.instance.place: each.instance for each in trials if not each.is_ready}
-    fleet = read_fleet(reader, setback)
+    canaries = (
+        each for each in canaries_in(withdrawn, reader) if each.has_served or not each.has_left
+    )
+    harmed = {each.instance.place: each.instance for each in canaries if not each.is_ready}
+    fleet = read_fleet(reader, withdrawn)
     if any(each.health == CRITICAL and each.instance.place in harmed for each in fleet):
         return True
     serving = [each.instance for each in fleet if each.is_serving]
@@ -52,6 +54,6 @@ def is_harm_lasting(setback: Rollout | None, reader: Reader) -> bool:
     # Until a new instance has reported, the files could reach it only untried.
     recovered.update(each.group for each in serving if each.is_new and each.follows)
     # A service that has joined by its reports may have ended, and then has nothing left to lose.
-    named, running = setback.named_services, {instance.group for instance in serving}
+    named, running = withdrawn.named_services, {instance.group for instance in serving}
     lost = {instance.group for instance in harmed.values() if instance.follows} - recovered
     return any(group[0] in named or group in running for group in lost)

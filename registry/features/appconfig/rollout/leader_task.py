@@ -22,7 +22,7 @@ from registry.features.appconfig.rollout.commands import (
     EndRollout,
     LeaderCommand,
 )
-from registry.features.appconfig.rollout.decisions import Judgement, Stopwatch, Verdict, decide
+from registry.features.appconfig.rollout.decisions import Ending, Judgement, Stopwatch, decide
 from registry.features.appconfig.rollout.fleet import (
     Candidate,
     attesting_nodes,
@@ -31,7 +31,7 @@ from registry.features.appconfig.rollout.fleet import (
 )
 from registry.features.appconfig.rollout.judges import Answers, Judges, Question
 from registry.features.appconfig.rollout.lease_renewals import Renewals, lease_confirmations
-from registry.features.appconfig.rollout.records import RETURNING, Place, Rollout, Trial
+from registry.features.appconfig.rollout.records import RETURNING, Canary, Place, Rollout
 from registry.features.appconfig.rollout.rollback_wait import Excuse, Excuses, undone_rollouts
 from registry.features.appconfig.rollout.step_plan import forecast, gaps_of
 from registry.features.appconfig.rollout.storage import (
@@ -39,9 +39,9 @@ from registry.features.appconfig.rollout.storage import (
     TOPIC,
     activity_of,
     attended_rollout,
+    canaries_of,
     get_rollout,
     rollout_topic,
-    trials_of,
 )
 from registry.features.appconfig.tables.reports import reports_topic
 from registry.runtime.supervisor import supervise
@@ -178,7 +178,7 @@ class _Attendant:
         topics = (*map(service_topic, services_of(reader, rollout)), reports_topic(self._app))
         if isinstance(command, AbandonRollout):
             return _Look(command, topics)
-        confirmations = lease_confirmations(trials_of(reader, self._app))
+        confirmations = lease_confirmations(canaries_of(reader, self._app))
         return _Look(command, topics, Question.of(rollout, self._watch), confirmations)
 
 
@@ -200,12 +200,12 @@ def next_command(
     index = rollout.modify_index
     if activity_of(reader, app).began_index < last_indexes(reader).restore_index:
         return AbandonRollout(app=app, number=number, reason=_RESTORED)
-    trials = trials_of(reader, app)
+    canaries = canaries_of(reader, app)
     fleet = read_fleet(reader, rollout, attesting)
-    excuses = _excuses(reader, rollout, trials) if rollout.phase == RETURNING else None
-    if (due := decide(rollout, trials, fleet, judgement, watch, at_ms, excuses)) is None:
+    excuses = _excuses(reader, rollout, canaries) if rollout.phase == RETURNING else None
+    if (due := decide(rollout, canaries, fleet, judgement, watch, at_ms, excuses)) is None:
         return None
-    if isinstance(due, Verdict):
+    if isinstance(due, Ending):
         index = index if due.state.is_published else 0
         return EndRollout(
             app=app, number=number, judged_index=index, state=due.state, reason=due.reason
@@ -222,24 +222,26 @@ def next_command(
         reason=due.wait_reason,
     )
     return (
-        _with_forecast(command, rollout, trials, fleet)
+        _with_forecast(command, rollout, canaries, fleet)
         if rollout.state is State.RUNNING
         else command
     )
 
 
-def _excuses(reader: Reader, rollout: Rollout, trials: list[Trial]) -> dict[Place, Excuse | None]:
+def _excuses(
+    reader: Reader, rollout: Rollout, canaries: list[Canary]
+) -> dict[Place, Excuse | None]:
     excuses = Excuses(reader, rollout.app, undone_rollouts(reader, rollout.app))
-    places = (trial.instance.place for trial in trials if not trial.runs_release)
+    places = (canary.instance.place for canary in canaries if not canary.runs_release)
     return {place: excuses.of(place, rollout.phase_ms) for place in places}
 
 
 def _with_forecast(
-    command: AdvanceRollout, rollout: Rollout, trials: list[Trial], fleet: list[Candidate]
+    command: AdvanceRollout, rollout: Rollout, canaries: list[Canary], fleet: list[Candidate]
 ) -> AdvanceRollout:
     """Recompute the planned steps and warnings (gaps) for `command`, as instances come and go."""
-    steps = forecast(replace(rollout, step=command.step), trials, fleet)
-    taken = (Candidate(each.instance) for each in trials if not each.has_left)
+    steps = forecast(replace(rollout, step=command.step), canaries, fleet)
+    taken = (Candidate(each.instance) for each in canaries if not each.has_left)
     known = {each.instance.place: each for each in (*fleet, *taken)}
     unmatched = (each for each in rollout.gaps if not each.count)
     return replace(command, steps=tuple(steps), gaps=(*gaps_of(known.values()), *unmatched))

@@ -8,18 +8,18 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 
 from registry.features.appconfig.rollout.check_confirmations import ConfirmChecks
-from registry.features.appconfig.rollout.records import Trial
+from registry.features.appconfig.rollout.records import Canary
 from registry.state.catalog.records import renewal_topic
 from registry.state.topics import TopicHub
 from registry.values.catalog import fold
 from registry.values.leases import lease_node
 
 
-def lease_confirmations(trials: Iterable[Trial]) -> list[ConfirmChecks]:
+def lease_confirmations(canaries: Iterable[Canary]) -> list[ConfirmChecks]:
     """Return a confirmation for each leased instance that the rollout is waiting for."""
     return [
         ConfirmChecks(node=it.node, service=it.service, instances=((it.id, each.asked_index),))
-        for each in trials
+        for each in canaries
         if each.asked_index and fold((it := each.instance).node) == fold(lease_node(it.service))
     ]
 

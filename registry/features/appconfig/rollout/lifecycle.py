@@ -8,16 +8,16 @@ from msgspec.structs import replace
 from registry.api_objects.level_3 import FIELDS_LEVEL
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.rollout.evidence import new_trial
+from registry.features.appconfig.rollout.evidence import new_canary
 from registry.features.appconfig.rollout.fleet import count_departures, read_fleet
 from registry.features.appconfig.rollout.records import (
     BAKING,
     RETURNING,
     STARTING,
+    Canary,
     Instance,
     Phase,
     Rollout,
-    Trial,
 )
 from registry.features.appconfig.rollout.storage import (
     ACTIVITIES,
@@ -27,13 +27,13 @@ from registry.features.appconfig.rollout.storage import (
     Evidence,
     activity_of,
     attended_rollout,
+    canaries_of,
     get_rollout,
     in_phase,
     note_state,
+    put_canaries,
     put_rollout,
-    put_trials,
     rollouts_of,
-    trials_of,
     unfinished_rollout,
 )
 from registry.features.appconfig.tables.objects import discard, get_revision, retain
@@ -45,11 +45,11 @@ from registry.features.appconfig.tables.releases import (
 )
 from registry.features.appconfig.tables.served_releases import (
     HOLD_LEVEL,
-    Current,
-    current_of,
-    delete_current,
-    put_current,
+    ServedRelease,
+    delete_served_release,
     put_hold,
+    put_served_release,
+    served_release_of,
 )
 from registry.state.base import Transaction
 from registry.state.level import state_level
@@ -63,7 +63,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     """Begin a new or just approved rollout: run it, await approval, or serve the release at once.
 
     An unfinished earlier rollout is replaced. The caller must have stored the application's
-    `Current` row, and called `retain` for the revision.
+    `ServedRelease` row, and called `retain` for the revision.
     """
     earlier = unfinished_rollout(tx, rollout.app)
     is_taking_over = False
@@ -77,7 +77,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
             if rollout.keeps_pause:
                 rollout = replace(rollout, is_paused=earlier.is_paused)
             is_taking_over = rollout.keeps_step and _has_instances(tx, earlier)
-            _put_verdict(tx, earlier, State.REPLACED, reason)
+            _put_ending(tx, earlier, State.REPLACED, reason)
         else:
             end_rollout(tx, earlier, State.REPLACED, reason)
         _pass_on(tx, earlier, rollout)
@@ -86,7 +86,7 @@ def begin_rollout(tx: Transaction, rollout: Rollout) -> None:
     elif rollout.state is State.RUNNING:
         rollout = _run(tx, rollout)
     elif rollout.state is State.WAITING:
-        put_current(tx, replace(current_of(tx, rollout.app), rollout=rollout.number))
+        put_served_release(tx, replace(served_release_of(tx, rollout.app), rollout=rollout.number))
     else:
         rollout = _publish(tx, rollout)
     announce(tx, rollout)
@@ -111,16 +111,16 @@ def end_rollout(
     This also applies to a release that was served without canaries and is still being monitored.
     With `withdraws`, the same files are not tried again until somebody resumes them.
     """
-    ended = _put_verdict(tx, replace(rollout, is_withdrawn=withdraws), state, reason)
+    ended = _put_ending(tx, replace(rollout, is_withdrawn=withdraws), state, reason)
     if state.is_published:
         ended = _publish(tx, ended)
     elif rollout.state is State.UNTRIED:
         ended = _fall_back(tx, ended)
     else:
-        current = current_of(tx, rollout.app)
+        current = served_release_of(tx, rollout.app)
         if rollout.state is State.RUNNING:
-            ended = _begin_return(tx, ended, trials_of(tx, rollout.app), current.number)
-        put_current(tx, _without_rollout(current))
+            ended = _begin_return(tx, ended, canaries_of(tx, rollout.app), current.number)
+        put_served_release(tx, _without_rollout(current))
     put_rollout(tx, ended)
 
 
@@ -131,32 +131,36 @@ def end_activity(tx: Transaction, app: str) -> None:
     _hand_over(tx, app, 0, [], 0)
     ACTIVITIES.delete(tx, app)
     tx.touch(TOPIC)
-    current = current_of(tx, app)
+    current = served_release_of(tx, app)
     waiting = unfinished_rollout(tx, app)
     # Blocking reads have seen the deleted activity's index. Rewrite the row, so that their index
     # does not go backwards.
     if activity.modify_index:
-        put_current(tx, current)
+        put_served_release(tx, current)
     if waiting is not None and waiting.state is State.RUNNING:
         put_rollout(tx, _run(tx, waiting))
 
 
-def take(tx: Transaction, rollout: Rollout, instances: list[Instance], trials: list[Trial]) -> None:
+def take(
+    tx: Transaction, rollout: Rollout, instances: list[Instance], canaries: list[Canary]
+) -> None:
     """Give these instances the rollout's release, or during a rollback the release to return to.
 
-    `trials` are the existing trials to keep. An instance that already has a trial gets a new one,
-    with the same `is_starting` and `has_served`.
+    `canaries` are the existing canaries to keep. An instance that already has a canary gets a new
+    one, with the same `is_starting` and `has_served`.
     """
     number = rollout.returns_to if rollout.phase == RETURNING else rollout.number
     if activity_of(tx, rollout.app).is_switching:
         places = {each.place for each in instances}
         taken = [
-            _switched(tx, it, rollout.target_of(it)) for it in trials if it.instance.place in places
+            _switched(tx, it, rollout.target_of(it))
+            for it in canaries
+            if it.instance.place in places
         ]
     else:
-        taken = _taken_over(tx, trials, instances, number, rollout.step)
-    served = current_of(tx, rollout.app).number
-    put_trials(tx, activity_of(tx, rollout.app), trials + taken, served)
+        taken = _taken_over(tx, canaries, instances, number, rollout.step)
+    served = served_release_of(tx, rollout.app).number
+    put_canaries(tx, activity_of(tx, rollout.app), canaries + taken, served)
 
 
 def opened(tx: Transaction, rollout: Rollout) -> Rollout:
@@ -167,12 +171,12 @@ def opened(tx: Transaction, rollout: Rollout) -> Rollout:
 
 
 def _taken_over(
-    tx: Transaction, trials: list[Trial], instances: list[Instance], number: int, step: int = 0
-) -> list[Trial]:
-    earlier = {each.instance.place: each for each in trials}
+    tx: Transaction, canaries: list[Canary], instances: list[Instance], number: int, step: int = 0
+) -> list[Canary]:
+    earlier = {each.instance.place: each for each in canaries}
     taken = []
     for instance in instances:
-        new = new_trial(tx, instance, number, step)
+        new = new_canary(tx, instance, number, step)
         if (old := earlier.get(instance.place)) is not None:
             new = replace(new, is_starting=old.is_starting, has_served=old.has_served)
             if old.instance.was_passing:
@@ -181,7 +185,7 @@ def _taken_over(
     return taken
 
 
-def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: Reason) -> Rollout:
+def _put_ending(tx: Transaction, rollout: Rollout, state: State, reason: Reason) -> Rollout:
     """Store a rollout's final state, and a summary of how its instances fared.
 
     The summary counts towards the stored size of the release.
@@ -196,7 +200,7 @@ def _put_verdict(tx: Transaction, rollout: Rollout, state: State, reason: Reason
 
 
 def _put_evidence(tx: Transaction, rollout: Rollout) -> None:
-    evidence = Evidence.of(trials_of(tx, rollout.app), rollout.number)
+    evidence = Evidence.of(canaries_of(tx, rollout.app), rollout.number)
     release = release_of_rollout(tx, rollout.number)
     RESULTS.put(tx, evidence, rollout.app, part_of(rollout.number))
     size_bytes = release.size_bytes + len(msgspec.msgpack.encode(evidence))
@@ -207,13 +211,14 @@ def _hand_over(
     tx: Transaction,
     app: str,
     number: int,
-    trials: list[Trial],
+    canaries: list[Canary],
     served: int,
-    fallback: Current | None = None,
+    fallback: ServedRelease | None = None,
 ) -> None:
     """Make rollout `number` the one that the leader drives for this application.
 
-    `trials` replace the application's trials. Instances without a trial get the release `served`.
+    `canaries` replace the application's canaries. Instances without a canary get the release
+    `served`.
     """
     activity = activity_of(tx, app)
     earlier = attended_rollout(tx, app)
@@ -226,20 +231,20 @@ def _hand_over(
     if activity.fallback is not None:
         discard(tx, activity.fallback.revision)
     activity = replace(activity, number=number, fallback=fallback, is_switching=False)
-    put_trials(tx, activity, trials, served)
+    put_canaries(tx, activity, canaries, served)
 
 
 def _run(tx: Transaction, rollout: Rollout) -> Rollout:
     """Start a rollout. Its first step waits until any earlier rollout has finished rolling back."""
     app = rollout.app
     earlier = attended_rollout(tx, rollout.app)
-    current = current_of(tx, app)
+    current = served_release_of(tx, app)
     if earlier is None or earlier.phase != RETURNING:
         kept = [
-            it for it in trials_of(tx, app) if it.instance.follows and it.number != current.number
+            it for it in canaries_of(tx, app) if it.instance.follows and it.number != current.number
         ]
         _hand_over(tx, app, rollout.number, kept, current.number)
-    put_current(
+    put_served_release(
         tx,
         replace(current, rollout=rollout.number, rollout_revision=rollout.revision, is_open=False),
     )
@@ -256,30 +261,30 @@ def _publish(tx: Transaction, rollout: Rollout) -> Rollout:
     else:
         rollout = _begin_return(tx, rollout, _holders(tx, rollout), rollout.number)
     if rollout.is_removal:
-        delete_current(tx, app)
+        delete_served_release(tx, app)
         return rollout
     if rollout.rollback_of:
         _withdraw_since(tx, app, rollout.rollback_of)
-    _serve(tx, _without_rollout(current_of(tx, app)), rollout)
+    _serve(tx, _without_rollout(served_release_of(tx, app)), rollout)
     return rollout
 
 
-def _serve(tx: Transaction, old: Current, new: Rollout | Current) -> None:
+def _serve(tx: Transaction, old: ServedRelease, new: Rollout | ServedRelease) -> None:
     if old.revision != new.revision:
         retain(tx, new.revision, {})
     if new.files_number > old.files_number and not _awaits_queued_files(tx, old):
         old = replace(old, guarded_by="")
-    put_current(
+    put_served_release(
         tx, replace(old, number=new.number, revision=new.revision, files_number=new.files_number)
     )
 
 
-def _awaits_queued_files(tx: Transaction, current: Current) -> bool:
+def _awaits_queued_files(tx: Transaction, current: ServedRelease) -> bool:
     queued = filter(None, (get_rollout(tx, current.app, number) for number in current.queue))
     return state_level(tx) >= _QUEUED_HOLD_LEVEL and any(it.edits[0].has_files for it in queued)
 
 
-def _without_rollout(current: Current) -> Current:
+def _without_rollout(current: ServedRelease) -> ServedRelease:
     return replace(current, rollout=0, rollout_revision="", is_open=False)
 
 
@@ -317,61 +322,63 @@ def continue_rollout(tx: Transaction, rest: Continuation, urgent: Rollout | None
     assert earlier is not None, "a release is refused if a rollout has ended since it was prepared"
     rollout = replace(rest.rollout, is_paused=earlier.is_paused, switches={})
     has_instances = _has_instances(tx, earlier)
-    _put_verdict(tx, earlier, State.REPLACED, replaced_by(rollout.number))
+    _put_ending(tx, earlier, State.REPLACED, replaced_by(rollout.number))
     _pass_on(tx, earlier, rollout, withdraws=rest.is_rollback)
     if not has_instances:
-        put_current(tx, _without_rollout(current_of(tx, rollout.app)))
+        put_served_release(tx, _without_rollout(served_release_of(tx, rollout.app)))
         if urgent is not None:
             begin_rollout(tx, urgent)
         begin_rollout(tx, rollout)
         return
-    served = (urgent or current_of(tx, rollout.app)).number
-    holders = _trials_to_switch(tx, earlier, urgent if rest.is_paced else None)
+    served = (urgent or served_release_of(tx, rollout.app)).number
+    holders = _canaries_to_switch(tx, earlier, urgent if rest.is_paced else None)
     successors = {each: each for each in rest.pins} | {earlier.number: rollout.number}
     switches = {it.number: successors.get(earlier.target_of(it), served) for it in holders}
-    trials = []
+    canaries = []
     for each in holders:
         if rest.is_paced and each.instance.follows:
-            trials.append(each)
+            canaries.append(each)
         elif switches[each.number] != served:
-            trials.append(_switched(tx, each, switches[each.number]))
+            canaries.append(_switched(tx, each, switches[each.number]))
     if rest.is_paced:
         rollout = replace(rollout, switches=switches)
-    _move_trials(tx, rollout, trials, served, {earlier.number: earlier.revision} | rest.pins)
+    _move_canaries(tx, rollout, canaries, served, {earlier.number: earlier.revision} | rest.pins)
     if urgent is not None:
         if urgent.rollback_of:
             _withdraw_since(tx, urgent.app, urgent.rollback_of)
-        _serve(tx, current_of(tx, urgent.app), urgent)
+        _serve(tx, served_release_of(tx, urgent.app), urgent)
         announce(tx, urgent)
     phase: Phase = RETURNING if rest.is_paced else STARTING
     announce(tx, in_phase(tx, _at_step_of(earlier, rollout), phase))
 
 
-def _trials_to_switch(tx: Transaction, earlier: Rollout, rollback: Rollout | None) -> list[Trial]:
-    """Return the trials of a rollout, and new ones for the others that a rollback changes."""
-    current = current_of(tx, earlier.app)
-    trials = trials_of(tx, earlier.app)
+def _canaries_to_switch(
+    tx: Transaction, earlier: Rollout, rollback: Rollout | None
+) -> list[Canary]:
+    """Return the canaries of a rollout, and new ones for the others that a rollback changes."""
+    current = served_release_of(tx, earlier.app)
+    canaries = canaries_of(tx, earlier.app)
     if rollback is not None:
         number = earlier.number if earlier.is_open else current.number
-        places = {each.instance.place for each in trials}
+        places = {each.instance.place for each in canaries}
         others = (it.instance for it in read_fleet(tx, rollback) if it.is_serving)
-        trials += (
-            new_trial(tx, each, number, earlier.step)
+        canaries += (
+            new_canary(tx, each, number, earlier.step)
             for each in others
             if each.follows and each.place not in places
         )
-    return trials
+    return canaries
 
 
-def _switched(tx: Transaction, trial: Trial, number: int) -> Trial:
-    return _taken_over(tx, [trial], [trial.instance], number, trial.step)[0]
+def _switched(tx: Transaction, canary: Canary, number: int) -> Canary:
+    return _taken_over(tx, [canary], [canary.instance], number, canary.step)[0]
 
 
 def end_switching(tx: Transaction, app: str) -> None:
-    """After a rollback beneath a running rollout, keep only the trials of that rollout."""
-    served = current_of(tx, app).number
-    kept = [each for each in trials_of(tx, app) if each.number != served]
-    put_trials(tx, replace(activity_of(tx, app), is_switching=False), kept, served)
+    """After a rollback beneath a running rollout, keep only the canaries of that rollout."""
+    served = served_release_of(tx, app).number
+    kept = [each for each in canaries_of(tx, app) if each.number != served]
+    put_canaries(tx, replace(activity_of(tx, app), is_switching=False), kept, served)
 
 
 def _has_instances(tx: Transaction, rollout: Rollout) -> bool:
@@ -381,28 +388,34 @@ def _has_instances(tx: Transaction, rollout: Rollout) -> bool:
 
 def _take_over(tx: Transaction, earlier: Rollout, rollout: Rollout) -> Rollout:
     """Go on where `earlier` is, with all its evidence, since its instances see no difference."""
-    trials = [
+    canaries = [
         replace(each, number=rollout.number) if each.number == earlier.number else each
-        for each in trials_of(tx, rollout.app)
+        for each in canaries_of(tx, rollout.app)
     ]
-    _move_trials(tx, rollout, trials, current_of(tx, rollout.app).number, {})
+    _move_canaries(tx, rollout, canaries, served_release_of(tx, rollout.app).number, {})
     first_number = earlier.first_number or earlier.number
     rollout = replace(_at_step_of(earlier, rollout), first_number=first_number)
     # An instance that reports no profiles may see a difference, so it is watched for a whole bake.
-    if any(each.instance.profiles is None for each in trials):
+    if any(each.instance.profiles is None for each in canaries):
         return in_phase(tx, rollout, STARTING)
     return rollout
 
 
-def _move_trials(
-    tx: Transaction, rollout: Rollout, trials: list[Trial], served: int, revisions: dict[int, str]
+def _move_canaries(
+    tx: Transaction,
+    rollout: Rollout,
+    canaries: list[Canary],
+    served: int,
+    revisions: dict[int, str],
 ) -> None:
-    current = current_of(tx, rollout.app)
-    put_current(tx, replace(current, rollout=rollout.number, rollout_revision=rollout.revision))
+    current = served_release_of(tx, rollout.app)
+    put_served_release(
+        tx, replace(current, rollout=rollout.number, rollout_revision=rollout.revision)
+    )
     activity = replace(
         activity_of(tx, rollout.app), number=rollout.number, is_switching=bool(rollout.switches)
     )
-    put_trials(tx, activity, trials, served, revisions)
+    put_canaries(tx, activity, canaries, served, revisions)
 
 
 def _at_step_of(earlier: Rollout, rollout: Rollout) -> Rollout:
@@ -450,11 +463,13 @@ def _begin_watch(tx: Transaction, rollout: Rollout) -> Rollout:
     """
     app = rollout.app
     fallback = activity_of(tx, app).fallback
-    earlier = trials_of(tx, app) if fallback else []
+    earlier = canaries_of(tx, app) if fallback else []
     instances = [each.instance for each in earlier]
     instances += (each.instance for each in read_fleet(tx, rollout) if each.is_serving)
-    trials = _taken_over(tx, earlier, instances, rollout.number)
-    _hand_over(tx, app, rollout.number, trials, rollout.number, fallback or current_of(tx, app))
+    canaries = _taken_over(tx, earlier, instances, rollout.number)
+    _hand_over(
+        tx, app, rollout.number, canaries, rollout.number, fallback or served_release_of(tx, app)
+    )
     rollout = replace(rollout, began_index=tx.index, began_ms=tx.now_ms, ready_ms=tx.now_ms)
     return in_phase(tx, replace(opened(tx, rollout), planned_steps=()), BAKING)
 
@@ -463,7 +478,7 @@ def _with_departures(tx: Transaction, rollout: Rollout) -> Rollout:
     """At the end of its watch, add to an untried release's result how many instances have left."""
     if rollout.state is not State.UNTRIED or state_level(tx) < FIELDS_LEVEL:
         return rollout
-    left = count_departures(rollout, trials_of(tx, rollout.app), read_fleet(tx, rollout))
+    left = count_departures(rollout, canaries_of(tx, rollout.app), read_fleet(tx, rollout))
     return rollout.in_state(State.UNTRIED, Reason("left-untried", str(left))) if left else rollout
 
 
@@ -473,12 +488,12 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
     if fallback is None:  # a restored backup may lack it
         raise LookupError(f"the release to which {app} returns is missing from the state")
     retain(tx, fallback.revision, {})  # keep the revision alive: `_begin_return` drops a reference
-    rollout = _begin_return(tx, rollout, trials_of(tx, app), fallback.number)
+    rollout = _begin_return(tx, rollout, canaries_of(tx, app), fallback.number)
     # No canary would protect the instances from the next files, which may have the same fault.
-    old, new = (get_revision(tx, it.revision) for it in (fallback, current_of(tx, app)))
+    old, new = (get_revision(tx, it.revision) for it in (fallback, served_release_of(tx, app)))
     if old.content != new.content and state_level(tx) >= HOLD_LEVEL:
         put_hold(tx, app, f"the failure of the untried release {rollout.number}")
-    _serve(tx, current_of(tx, app), fallback)
+    _serve(tx, served_release_of(tx, app), fallback)
     discard(tx, fallback.revision)
     _withdraw_since(tx, app, fallback.number)
     return rollout
@@ -487,25 +502,27 @@ def _fall_back(tx: Transaction, rollout: Rollout) -> Rollout:
 # Going back
 
 
-def _holders(tx: Transaction, rollout: Rollout) -> list[Trial]:
+def _holders(tx: Transaction, rollout: Rollout) -> list[Canary]:
     """Return the instances that should switch gradually although the release has no steps.
 
     These are the canaries of an earlier rollout or, if the release is a rollback, all instances.
     """
-    trials = trials_of(tx, rollout.app)
+    canaries = canaries_of(tx, rollout.app)
     if not rollout.rollback_of:
-        return trials
-    number = current_of(tx, rollout.app).number
-    return [new_trial(tx, each.instance, number) for each in read_fleet(tx, rollout)] + trials
+        return canaries
+    number = served_release_of(tx, rollout.app).number
+    return [new_canary(tx, each.instance, number) for each in read_fleet(tx, rollout)] + canaries
 
 
-def _begin_return(tx: Transaction, rollout: Rollout, trials: list[Trial], number: int) -> Rollout:
+def _begin_return(
+    tx: Transaction, rollout: Rollout, canaries: list[Canary], number: int
+) -> Rollout:
     """Begin to return instances to release `number`.
 
     Healthy instances that run the release being left switch a few at a time. The others switch at
     once.
     """
-    following = [each for each in trials if each.instance.follows]
+    following = [each for each in canaries if each.instance.follows]
     if not following:
         end_activity(tx, rollout.app)
         return rollout

@@ -7,18 +7,22 @@ from msgspec.structs import replace
 from registry.acl.permissions import Permissions
 from registry.api_objects.rollouts import RolloutObject, RolloutStepObject, State
 from registry.features.appconfig.rollout.commands import is_second_person
-from registry.features.appconfig.rollout.last_rollback import FAILURES, trials_in
-from registry.features.appconfig.rollout.queue import queued_rollouts, rollout_on_trial
-from registry.features.appconfig.rollout.records import BAKING, RETURNING, Instance, Rollout, Trial
-from registry.features.appconfig.rollout.schemas import gap_objects, instance_object, terms_object
+from registry.features.appconfig.rollout.last_rollback import FAILURES, canaries_in
+from registry.features.appconfig.rollout.queue import queued_rollouts, rollout_with_canaries
+from registry.features.appconfig.rollout.records import BAKING, RETURNING, Canary, Instance, Rollout
+from registry.features.appconfig.rollout.schemas import (
+    gap_objects,
+    instance_object,
+    strategy_object,
+)
 from registry.features.appconfig.rollout.storage import (
     RESULTS,
     Evidence,
+    canaries_of,
     carrier_of,
     get_rollout,
     last_rollout,
     rollout_topic,
-    trials_of,
     unfinished_rollout,
 )
 from registry.features.appconfig.tables.permissions import (
@@ -57,12 +61,12 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
     is_running = rollout.state is State.RUNNING
     is_listed = may_list(permissions, app)
     evidence = RESULTS.get(reader, app, part_of(rollout.number)) or Evidence.of(
-        trials_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
+        canaries_of(reader, app) if rollout.phase not in ("", RETURNING) else (), rollout.number
     )
-    trials = (it for it in evidence.trials if may_read_instance(permissions, it.instance))
+    canaries = (it for it in evidence.canaries if may_read_instance(permissions, it.instance))
     phase = rollout.phase
-    until_ms = rollout.phase_ms + rollout.terms.bake_ms
-    has_terms = rollout.steps and may_read_folder(permissions, app)
+    until_ms = rollout.phase_ms + rollout.strategy.bake_ms
+    has_strategy = rollout.steps and may_read_folder(permissions, app)
     return RolloutObject.of(
         rollout,
         application=app,
@@ -80,9 +84,11 @@ def progress_of(permissions: Permissions, reader: Reader, rollout: Rollout) -> R
         may_approve=is_approvable(permissions, reader, rollout, release),
         taken=evidence.taken,
         ready=evidence.ready,
-        instances=[instance_object(_shown(permissions, it)) for it in trials] if is_listed else [],
+        instances=[instance_object(_shown(permissions, it)) for it in canaries]
+        if is_listed
+        else [],
         gaps=gap_objects(rollout.gaps) if is_listed else [],
-        terms=terms_object(rollout.terms) if has_terms else None,
+        terms=strategy_object(rollout.strategy) if has_strategy else None,
         carries=[each.number for each in rollout.edits if each.number != rollout.number],
         rejected=rollout.is_rejected,
         approved_by=rollout.approved_by if is_listed else "",
@@ -96,13 +102,13 @@ def shown_reason(permissions: Permissions, reader: Reader, rollout: Rollout) -> 
     Nothing is added if only the service with the application's name has taken part.
     """
     reason = rollout.why.text(rollout.app)
-    trials = trials_in(rollout, reader) if rollout.state in FAILURES else ()
-    if all(trial.instance.group[0] == fold(rollout.app) for trial in trials):
+    canaries = canaries_in(rollout, reader) if rollout.state in FAILURES else ()
+    if all(canary.instance.group[0] == fold(rollout.app) for canary in canaries):
         return reason
-    failed = [trial for trial in trials if trial.error or trial.is_critical]
+    failed = [canary for canary in canaries if canary.error or canary.is_critical]
     if rollout.state is State.UNCONFIRMED or not failed:
-        failed = [it for it in trials if not it.is_ready or it.has_new_warning or it.failures > 1]
-    services = {trial.instance.service for trial in failed}
+        failed = [it for it in canaries if not it.is_ready or it.has_new_warning or it.failures > 1]
+    services = {canary.instance.service for canary in failed}
     names = sorted(name for name in services if permissions.would_allow("service", name, "read"))
     if not names:
         return reason
@@ -112,7 +118,7 @@ def shown_reason(permissions: Permissions, reader: Reader, rollout: Rollout) -> 
 def _wait_reason(reader: Reader, rollout: Rollout) -> str:
     if rollout.wait_reason or not rollout.is_queued:
         return rollout.wait_reason
-    ahead = rollout_on_trial(reader, rollout.app)
+    ahead = rollout_with_canaries(reader, rollout.app)
     return f"it waits for the rollout of release {ahead.number}" if ahead else "it is next"
 
 
@@ -160,10 +166,10 @@ def may_read_instance(permissions: Permissions, instance: Instance) -> bool:
     return may_read_service and permissions.allows("node", instance.node, "read")
 
 
-def _shown(permissions: Permissions, trial: Trial) -> Trial:
+def _shown(permissions: Permissions, canary: Canary) -> Canary:
     """Hide an instance's error unless the token may read all profiles: it may quote any value."""
-    hides_error = trial.error and permissions.hides_some("key", folder_of(trial.instance.app))
-    return replace(trial, error=HIDDEN) if hides_error else trial
+    hides_error = canary.error and permissions.hides_some("key", folder_of(canary.instance.app))
+    return replace(canary, error=HIDDEN) if hides_error else canary
 
 
 class GetRollout(
@@ -204,7 +210,7 @@ class GetRollout(
         rollout = carrier_of(reader, rollout)
         if not self.is_brief:
             return 0, progress_of(permissions, reader, rollout)
-        times = terms_object(replace(rollout.terms, steps=(), services=()))
+        times = strategy_object(replace(rollout.strategy, steps=(), services=()))
         brief = progress_of(Permissions(), reader, rollout)  # as for a token without any right
         return 0, replace(brief, terms=times if rollout.steps else None)
 

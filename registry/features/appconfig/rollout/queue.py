@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
-from registry.features.appconfig.rollout.last_rollback import is_harm_lasting, last_setback
+from registry.features.appconfig.rollout.last_rollback import is_harm_lasting, last_rollback_of
 from registry.features.appconfig.rollout.lifecycle import announce, end_rollout
 from registry.features.appconfig.rollout.records import RETURNING, Rollout
 from registry.features.appconfig.rollout.storage import (
@@ -27,7 +27,7 @@ from registry.features.appconfig.rollout.storage import (
 )
 from registry.features.appconfig.tables.edits import Edit, surviving
 from registry.features.appconfig.tables.objects import get_revision
-from registry.features.appconfig.tables.served_releases import current_of, put_current
+from registry.features.appconfig.tables.served_releases import put_served_release, served_release_of
 from registry.state.base import Transaction
 from registry.storage.store import Reader
 
@@ -36,11 +36,11 @@ QUEUE_MAX: Final = 32
 
 
 def queued_rollouts(reader: Reader, app: str) -> list[Rollout]:
-    found = (get_rollout(reader, app, number) for number in current_of(reader, app).queue)
+    found = (get_rollout(reader, app, number) for number in served_release_of(reader, app).queue)
     return list(filter(None, found))
 
 
-def rollout_on_trial(reader: Reader, app: str) -> Rollout | None:
+def rollout_with_canaries(reader: Reader, app: str) -> Rollout | None:
     """Return the rollout that harm would take back: it runs, or is untried and still watched."""
     pending = unfinished_rollout(reader, app)
     if pending is not None and pending.state is State.RUNNING:
@@ -49,15 +49,15 @@ def rollout_on_trial(reader: Reader, app: str) -> Rollout | None:
 
 
 def must_wait(reader: Reader, app: str, edit: Edit, *, goes_alone: bool = False) -> bool:
-    """Whether a release with this edit has to wait for the rollout that is on trial.
+    """Whether a release with this edit has to wait for the rollout that has canaries.
 
     With `goes_alone`, it also waits for a rollout without secrets.
     """
-    if (rollout := rollout_on_trial(reader, app)) is None:
+    if (rollout := rollout_with_canaries(reader, app)) is None:
         return False
     if rollout.phase == RETURNING:
         return True
-    safe = activity_of(reader, app).fallback or current_of(reader, app)
+    safe = activity_of(reader, app).fallback or served_release_of(reader, app)
     tried = Edit.between(
         get_revision(reader, safe.revision), get_revision(reader, rollout.revision)
     )
@@ -69,7 +69,7 @@ def next_in_queue(reader: Reader, app: str) -> Rollout | None:
     """Return a queued release whose turn has come. Secrets go first, and each goes alone."""
     ready = (each for each in queued_rollouts(reader, app) if each.state is State.RUNNING)
     for each in sorted(ready, key=lambda it: not it.edits[0].secrets):
-        if each.wait_reason and is_harm_lasting(last_setback(app, reader), reader):
+        if each.wait_reason and is_harm_lasting(last_rollback_of(app, reader), reader):
             continue
         (edit,) = each.edits
         is_urgent = each.is_immediate or each.rollback_of
@@ -80,24 +80,24 @@ def next_in_queue(reader: Reader, app: str) -> Rollout | None:
 
 def enqueue(tx: Transaction, rollout: Rollout) -> None:
     """Add a new rollout to the queue, or store the new state of a queued rollout."""
-    current = current_of(tx, rollout.app)
-    put_current(tx, replace(current, queue=tuple(sorted({*current.queue, rollout.number}))))
+    current = served_release_of(tx, rollout.app)
+    put_served_release(tx, replace(current, queue=tuple(sorted({*current.queue, rollout.number}))))
     announce(tx, rollout)
 
 
 def set_aside(tx: Transaction, app: str) -> None:
     """Move the release that waits for approval into the queue, where it goes on waiting."""
     if (rollout := unfinished_rollout(tx, app)) is not None:
-        current = current_of(tx, app)
-        put_current(tx, replace(current, rollout=0, queue=(*current.queue, rollout.number)))
+        current = served_release_of(tx, app)
+        put_served_release(tx, replace(current, rollout=0, queue=(*current.queue, rollout.number)))
         put_rollout(tx, replace(rollout, is_queued=True))
 
 
 def dequeue(tx: Transaction, rollout: Rollout) -> Rollout:
     """Take a rollout out of the queue. The caller stores the returned rollout."""
-    current = current_of(tx, rollout.app)
+    current = served_release_of(tx, rollout.app)
     queue = tuple(each for each in current.queue if each != rollout.number)
-    put_current(tx, replace(current, queue=queue))
+    put_served_release(tx, replace(current, queue=queue))
     return replace(rollout, is_queued=False)
 
 

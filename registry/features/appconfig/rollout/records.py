@@ -1,4 +1,4 @@
-"""The stored records of a rollout (`Rollout`) and of each instance in it (`Trial`).
+"""The stored records of a rollout (`Rollout`) and of each instance in it (`Canary`).
 
 Each release has one rollout per application, even if the release is served at once.
 
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from registry.api_objects import level_3
 from registry.api_objects.reasons import Cause, Reason
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.appconfig.revisions.revision import Profiles
 from registry.enums import OpenEnum
 from registry.features.appconfig.tables.edits import Edit
@@ -54,8 +54,8 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     has_checks: bool = False  # whether it has checks of its own
     is_attested: bool = False  # whether its agent or its lease can confirm that a check has run
     is_new: bool = False  # whether it has registered since the rollout began
-    #: Whether `Trial.problem` is the output of the restart check; None if that was not recorded.
-    #: It is stored here because `Trial` has no room for a field.
+    #: Whether `Canary.problem` is the output of the restart check; None if that was not recorded.
+    #: It is stored here because `Canary` has no room for a field.
     is_restart_problem: Annotated[bool | None, Since(4)] = None
     #: Whether it was passing when it got the release, or a release that this one has replaced.
     was_passing: Annotated[bool, Since(5)] = False
@@ -73,7 +73,7 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
         return fold(self.service), self.profiles
 
 
-class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+class Canary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """One instance in a rollout: the release that it is given, its reports and its health."""
 
     instance: Instance
@@ -96,7 +96,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     #: passes.
     asked_index: int = 0
     baked_index: int = 0  # the rollout's `phase_index` when the instance completed its bake time
-    # A 16th field would change the bytes of all stored trials: msgpack's map header would grow.
+    # A 16th field would change the bytes of all stored canaries: msgpack's map header would grow.
 
     @property
     def is_serving(self) -> bool:
@@ -144,7 +144,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A planned step of a rollout. Steps without instances are left out."""
 
-    position: int  # in `Terms.steps`
+    position: int  # in `RolloutStrategy.steps`
     name: str  # such as "25%"
     count: int  # how many instances the step adds
 
@@ -174,7 +174,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     # The plan
     after_approval: State = State.APPLIED  # the state in which it begins once approved
-    terms: Terms = Terms()  # steps and durations; no steps if the release is served at once
+    strategy: RolloutStrategy = msgspec.field(default=RolloutStrategy(), name="terms")
     #: The sets of profiles whose configuration does not change. All other sets count as changed.
     unchanged: tuple[Profiles, ...] = ()
     salt: str = ""  # shuffles the order in which instances get the release
@@ -210,7 +210,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     first_number: Annotated[int, Since(2)] = 0
     #: During a rollback beneath this running rollout: release -> the one its instances switch to.
     switches: Annotated[dict[int, int], Since(2)] = {}
-    is_queued: Annotated[bool, Since(2)] = False  # whether it is in `Current.queue`
+    is_queued: Annotated[bool, Since(2)] = False  # whether it is in `ServedRelease.queue`
     is_approved: Annotated[bool, Since(2)] = False  # whether it was approved while it was queued
 
     #: The instances that were critical at `open_index`. They get the release, but have no vote.
@@ -246,15 +246,15 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def named_services(self) -> set[str]:
         """The services whose instances take part even without a report, in lower case."""
-        return set(map(fold, (self.app, *self.terms.services)))
+        return set(map(fold, (self.app, *self.strategy.services)))
 
     @property
     def excluded_services(self) -> set[str]:
-        return set(map(fold, self.terms.exclude))
+        return set(map(fold, self.strategy.exclude))
 
     @property
     def steps(self) -> int:
-        return len(self.terms.steps)
+        return len(self.strategy.steps)
 
     @property
     def step_number(self) -> int:
@@ -269,6 +269,6 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_open(self) -> bool:
         return self.open_index > 0
 
-    def target_of(self, trial: Trial) -> int:
+    def target_of(self, canary: Canary) -> int:
         """Return the release that an instance will have once any rollback is complete."""
-        return self.returns_to or self.switches.get(trial.number, trial.number)
+        return self.returns_to or self.switches.get(canary.number, canary.number)

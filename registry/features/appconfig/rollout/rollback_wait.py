@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollout.fleet import own_health
-from registry.features.appconfig.rollout.last_rollback import trials_in
+from registry.features.appconfig.rollout.last_rollback import canaries_in
 from registry.features.appconfig.rollout.records import LEFT, Place, Rollout
 from registry.features.appconfig.rollout.storage import newest_rollouts
 from registry.features.appconfig.tables.releases import release_of_rollout
@@ -47,9 +47,9 @@ class Excuses:
         self._index = release_of_rollout(reader, rollouts[0].number).create_index if rollouts else 0
         #: Whether an instance has passed the last of these rollouts that it took part in.
         self._has_passed = {
-            trial.instance.place: rollout.state is State.PROMOTED and trial.is_ready
+            canary.instance.place: rollout.state is State.PROMOTED and canary.is_ready
             for rollout in rollouts
-            for trial in trials_in(rollout, reader)
+            for canary in canaries_in(rollout, reader)
         }
         #: A rollout that has served a release without trying it leaves no such evidence.
         self._tried = {it.number for it in rollouts if it.state is State.PROMOTED}

@@ -11,9 +11,9 @@ from registry.api_objects.rollouts import (
     RolloutInstanceObject,
     RolloutTermsObject,
 )
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.appconfig.rollout.decisions import duration_text
-from registry.features.appconfig.rollout.records import Gap, Trial
+from registry.features.appconfig.rollout.records import Canary, Gap
 
 _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 
@@ -26,39 +26,41 @@ class RolloutBody(ApiObject, frozen=True, forbid_unknown_fields=True):
     grace: str = ""
     timeout: str = ""
 
-    def terms(self) -> Terms:
-        """Convert to `Terms`. Raises `InvalidInput`."""
-        return Terms.parse(self.steps, self.bake, self.grace, self.timeout, ())
+    def strategy(self) -> RolloutStrategy:
+        """Convert to `RolloutStrategy`. Raises `InvalidInput`."""
+        return RolloutStrategy.parse(self.steps, self.bake, self.grace, self.timeout, ())
 
 
-def terms_object(terms: Terms) -> RolloutTermsObject:
-    bake, grace, timeout = map(duration_text, (terms.bake_ms, terms.grace_ms, terms.timeout_ms))
-    return RolloutTermsObject(terms.steps, bake, grace, timeout, terms.services)
+def strategy_object(strategy: RolloutStrategy) -> RolloutTermsObject:
+    bake, grace, timeout = map(
+        duration_text, (strategy.bake_ms, strategy.grace_ms, strategy.timeout_ms)
+    )
+    return RolloutTermsObject(strategy.steps, bake, grace, timeout, strategy.services)
 
 
 def gap_objects(gaps: Iterable[Gap]) -> list[RolloutGapObject]:
     return [RolloutGapObject.of(each) for each in gaps]
 
 
-def instance_object(trial: Trial) -> RolloutInstanceObject:
-    instance = trial.instance
-    state = "applied" if trial.has_applied else "fetched" if trial.has_release else ""
-    problem = trial.problem
-    if trial.has_only_restarted:
+def instance_object(canary: Canary) -> RolloutInstanceObject:
+    instance = canary.instance
+    state = "applied" if canary.has_applied else "fetched" if canary.has_release else ""
+    problem = canary.problem
+    if canary.has_only_restarted:
         output = f": {problem}" if problem and instance.is_restart_problem else ""
         problem = (
-            "" if trial.is_serving else f"it has not passed its check since its restart{output}"
+            "" if canary.is_serving else f"it has not passed its check since its restart{output}"
         )
     return RolloutInstanceObject.of(
-        trial,
+        canary,
         node=instance.node,
         instance=instance.id,
         service=instance.service,
         profiles=list(instance.profiles or ()),
-        step=trial.step + 1,
+        step=canary.step + 1,
         follows=instance.follows,
         has_checks=instance.has_checks,
-        state="rejected" if trial.error else state,
-        ready=trial.is_ready and not trial.has_new_warning,
+        state="rejected" if canary.error else state,
+        ready=canary.is_ready and not canary.has_new_warning,
         problem=problem,
     )

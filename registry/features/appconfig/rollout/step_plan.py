@@ -14,8 +14,8 @@ from registry.features.appconfig.rollout.fleet import (
     has_members,
     read_fleet,
 )
-from registry.features.appconfig.rollout.records import Gap, Instance, Rollout, Step, Trial
-from registry.features.appconfig.rollout.storage import trials_of
+from registry.features.appconfig.rollout.records import Canary, Gap, Instance, Rollout, Step
+from registry.features.appconfig.rollout.storage import canaries_of
 from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 
@@ -37,12 +37,12 @@ class Planned(NamedTuple):
 
 
 def plan_rollout(rollout: Rollout, attesting: Collection[str], reader: Reader) -> Planned:
-    """Plan the steps of a rollout from its terms, assuming that its instances do not change."""
+    """Plan the steps of a rollout from its strategy, assuming that its instances do not change."""
     fleet = read_fleet(reader, rollout, attesting)
-    trials = trials_of(reader, rollout.app)
+    canaries = canaries_of(reader, rollout.app)
     gaps = (*gaps_of(fleet), *_unmatched(reader, rollout, fleet))
     rollout = with_first_state(reader, replace(rollout, gaps=gaps))
-    steps = forecast(rollout, trials, fleet) if rollout.state is State.RUNNING else {}
+    steps = forecast(rollout, canaries, fleet) if rollout.state is State.RUNNING else {}
     return Planned(replace(rollout, planned_steps=tuple(steps)), list(steps.values()))
 
 
@@ -52,9 +52,9 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
     A canary of an earlier rollout counts even if it is unhealthy, since this release may fix it.
     """
     fleet = read_fleet(reader, rollout)
-    trials = trials_of(reader, rollout.app)
+    canaries = canaries_of(reader, rollout.app)
     followers = [each.instance for each in fleet if each.is_serving and each.instance.follows]
-    followers += (each.instance for each in trials if each.instance.follows)
+    followers += (each.instance for each in canaries if each.instance.follows)
     if any(each.profiles not in rollout.unchanged for each in followers):
         return rollout.in_state(State.RUNNING, Reason())
     if fleet:
@@ -64,23 +64,23 @@ def with_first_state(reader: Reader, rollout: Rollout) -> Rollout:
 
 
 def forecast(
-    rollout: Rollout, trials: Sequence[Trial], fleet: Sequence[Candidate]
+    rollout: Rollout, canaries: Sequence[Canary], fleet: Sequence[Candidate]
 ) -> dict[Step, list[Instance]]:
     """Return the instances that have got, or will get, the release in each step.
 
     Steps without instances are left out.
     """
-    own = [each for each in trials if each.number == rollout.number and not each.has_left]
-    earlier = [each for each in trials if each.number != rollout.number and not each.has_left]
+    own = [each for each in canaries if each.number == rollout.number and not each.has_left]
+    earlier = [each for each in canaries if each.number != rollout.number and not each.has_left]
     steps: dict[Step, list[Instance]] = {}
-    for position, name in enumerate(rollout.terms.steps):
+    for position, name in enumerate(rollout.strategy.steps):
         if name == "all":
             places = {each.instance.place for each in own}
             new = [it for it in fleet if it.is_serving and it.instance.place not in places]
         else:
             groups = groups_of(rollout, own + earlier, fleet) if position >= rollout.step else []
             new = [each for group in groups for each in group.lacking(name)]
-        own += (Trial(instance=it.instance, number=rollout.number, step=position) for it in new)
+        own += (Canary(instance=it.instance, number=rollout.number, step=position) for it in new)
         taken = [each.instance for each in own if each.step == position]
         if taken or (name == "all" and (position == rollout.step or not steps)):
             steps[Step(position, name, len(taken))] = taken
@@ -108,11 +108,11 @@ def _weakness(candidate: Candidate) -> str:
 
 def _unmatched(reader: Reader, rollout: Rollout, fleet: list[Candidate]) -> Iterator[Gap]:
     """Find the services and steps that match no instance, and so may be mistyped."""
-    for service in rollout.terms.services:
+    for service in rollout.strategy.services:
         if next(instances_of(reader, service), None) is None:
             yield Gap(0, f"the service {service} has no instance")
     if not fleet:
         return
     labels = {name for each in fleet for name in each.labels}
-    for step in (each for each in rollout.terms.steps if ":" in each and each not in labels):
+    for step in (each for each in rollout.strategy.steps if ":" in each and each not in labels):
         yield Gap(0, f"the step {step} names no instance whose values change")

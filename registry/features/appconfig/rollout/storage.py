@@ -3,9 +3,9 @@
     config-rollouts          application, number         -> Rollout, while its release is stored
     config-rollout-results   application, number         -> Evidence, after it has run
     config-rollout-activity  application                 -> Activity, while a rollout has a phase
-    config-trials            node, instance, application -> Trial, likewise
+    config-trials            node, instance, application -> Canary, likewise
 
-An application has at most one unfinished rollout, `Current.rollout`, apart from its queue.
+An application has at most one unfinished rollout, `ServedRelease.rollout`, apart from its queue.
 """
 
 import hashlib
@@ -22,16 +22,20 @@ from registry.features.appconfig.rollout.canary_selection import grouped
 from registry.features.appconfig.rollout.records import (
     BAKING,
     STARTING,
+    Canary,
     Phase,
     Place,
     Rollout,
-    Trial,
 )
 from registry.features.appconfig.rollout.transitions import log_if_illegal
 from registry.features.appconfig.tables.objects import discard, retain
 from registry.features.appconfig.tables.permissions import folder_of
 from registry.features.appconfig.tables.releases import part_of
-from registry.features.appconfig.tables.served_releases import CURRENT, Current, current_of
+from registry.features.appconfig.tables.served_releases import (
+    SERVED_RELEASES,
+    ServedRelease,
+    served_release_of,
+)
 from registry.state.base import Event, Transaction
 from registry.state.level import state_level
 from registry.state.tables import Table
@@ -68,12 +72,12 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     # waits until that is done.
     number: int = 0
     began_index: int = 0
-    places: tuple[Place, ...] = ()  # (node, id) of each instance that has a `Trial`
+    places: tuple[Place, ...] = ()  # (node, id) of each instance that has a `Canary`
     pins: tuple[Pin, ...] = ()
     modify_index: int = 0  # the index at which the pins last changed
-    #: While a release without canaries is monitored: the previous `Current` row, to restore if
-    #: instances fail. Its revision is kept until then.
-    fallback: Current | None = None
+    #: While a release without canaries is monitored: the previous `ServedRelease` row, to restore
+    #: if instances fail. Its revision is kept until then.
+    fallback: ServedRelease | None = None
     #: Whether the rollout has `switches`. Pins then count even if it is open.
     is_switching: Annotated[bool, Since(2)] = False
 
@@ -81,11 +85,12 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Evidence(msgspec.Struct, frozen=True):
     taken: int = 0
     ready: int = 0
-    trials: tuple[Trial, ...] = ()  # up to `SHOWN_MAX` instances, those with problems first
+    #: Up to `SHOWN_MAX` instances, those with problems first.
+    canaries: tuple[Canary, ...] = msgspec.field(default=(), name="trials")
 
     @classmethod
-    def of(cls, trials: Iterable[Trial], number: int) -> Evidence:
-        own = (each for each in trials if each.number == number)
+    def of(cls, canaries: Iterable[Canary], number: int) -> Evidence:
+        own = (each for each in canaries if each.number == number)
         ranked = sorted(own, key=lambda it: (not (it.error or it.is_critical), it.runs_release))
         taken = sum(not it.has_left for it in ranked)
         ready = sum(it.is_ready for it in ranked)
@@ -95,13 +100,13 @@ class Evidence(msgspec.Struct, frozen=True):
 ROLLOUTS: Final = Table("config-rollouts", Rollout)
 RESULTS: Final = Table("config-rollout-results", Evidence)
 ACTIVITIES: Final = Table("config-rollout-activity", Activity)
-TRIALS: Final = Table("config-trials", Trial)
+CANARIES: Final = Table("config-trials", Canary)
 
-_TRIALS_STOP: Final = prefix_stop(TRIALS.prefix)
+_CANARIES_STOP: Final = prefix_stop(CANARIES.prefix)
 
 
 def rollout_topic(app: str) -> Topic:
-    """Touched by each change of a rollout of the application, or of a trial."""
+    """Touched by each change of a rollout of the application, or of a canary."""
     return ("config-rollout", app)
 
 
@@ -144,7 +149,7 @@ def last_rollout(reader: Reader, app: str) -> Rollout | None:
 
 def unfinished_rollout(reader: Reader, app: str) -> Rollout | None:
     """The rollout that waits for approval or runs."""
-    current = CURRENT.get(reader, app) if app.isascii() else None
+    current = SERVED_RELEASES.get(reader, app) if app.isascii() else None
     return get_rollout(reader, app, current.rollout) if current and current.rollout else None
 
 
@@ -170,12 +175,12 @@ def attended_rollout(reader: Reader, app: str) -> Rollout | None:
     return get_rollout(reader, app, number) if number else None
 
 
-def has_any_trial(reader: Reader) -> bool:
-    return next(reader.scan(TRIALS.prefix, _TRIALS_STOP, limit=1), None) is not None
+def has_any_canary(reader: Reader) -> bool:
+    return next(reader.scan(CANARIES.prefix, _CANARIES_STOP, limit=1), None) is not None
 
 
-def trials_of(reader: Reader, app: str) -> list[Trial]:
-    found = (TRIALS.get(reader, *place, app) for place in activity_of(reader, app).places)
+def canaries_of(reader: Reader, app: str) -> list[Canary]:
+    found = (CANARIES.get(reader, *place, app) for place in activity_of(reader, app).places)
     return list(filter(None, found))
 
 
@@ -199,34 +204,34 @@ def in_phase(tx: Transaction, rollout: Rollout, phase: Phase) -> Rollout:
     return replace(rollout, phase=phase, phase_index=tx.index, phase_ms=tx.now_ms)
 
 
-def put_trial(tx: Transaction, old: Trial | None, new: Trial) -> None:
-    TRIALS.put(tx, new, *new.instance.place, new.instance.app)
+def put_canary(tx: Transaction, old: Canary | None, new: Canary) -> None:
+    CANARIES.put(tx, new, *new.instance.place, new.instance.app)
     tx.touch(rollout_topic(new.instance.app))
     if new.asked_index != (old.asked_index if old else 0):
         tx.touch(asked_topic(new.instance.node))
 
 
-def put_trials(
+def put_canaries(
     tx: Transaction,
     activity: Activity,
-    trials: Sequence[Trial],
+    canaries: Sequence[Canary],
     served: int,
     revisions: Mapping[int, str] | None = None,
 ) -> None:
-    """Store an activity and replace its trials. Of two trials for one instance, the later wins.
+    """Store an activity and replace its canaries. Of two canaries for one instance, the later wins.
 
-    `served` is the release for instances without a trial. Call this before `put_current` discards a
-    revision, because instances may have to be pinned to that revision. `revisions` has the ids of
+    `served` is the release for instances without a canary. Call this before `put_current` discards
+    a revision, because instances may have to be pinned to that revision. `revisions` has the ids of
     further or changed revisions for pins, by release.
     """
     app = activity.app
-    by_place = {each.instance.place: each for each in trials}
-    before = {each.instance.place: each for each in trials_of(tx, app)}
+    by_place = {each.instance.place: each for each in canaries}
+    before = {each.instance.place: each for each in canaries_of(tx, app)}
     for place, each in by_place.items():
         if each != (old := before.pop(place, None)):
-            put_trial(tx, old, each)
+            put_canary(tx, old, each)
     for place, each in before.items():
-        TRIALS.delete(tx, *place, app)
+        CANARIES.delete(tx, *place, app)
         if each.asked_index:
             tx.touch(asked_topic(each.instance.node))
     pinned = (it for it in by_place.values() if it.instance.follows and it.number != served)
@@ -238,9 +243,9 @@ def put_trials(
 
 
 def _with_pins(
-    tx: Transaction, activity: Activity, pinned: dict[int, list[Trial]], given: Mapping[int, str]
+    tx: Transaction, activity: Activity, pinned: dict[int, list[Canary]], given: Mapping[int, str]
 ) -> Activity:
-    current = current_of(tx, activity.app)
+    current = served_release_of(tx, activity.app)
     revisions = {current.number: current.revision, current.rollout: current.rollout_revision}
     revisions |= {each.number: each.revision for each in activity.pins}
     revisions.update(given)
@@ -255,8 +260,8 @@ def _with_pins(
     return replace(activity, pins=pins, modify_index=tx.index)
 
 
-def _hashes(trials: Iterable[Trial]) -> tuple[int, ...]:
-    instances = (each.instance for each in trials)
+def _hashes(canaries: Iterable[Canary]) -> tuple[int, ...]:
+    instances = (each.instance for each in canaries)
     return tuple(sorted({place_hash(node, it.id) for it in instances for node in (it.node, "")}))
 
 

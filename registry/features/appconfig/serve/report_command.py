@@ -35,7 +35,7 @@ from registry.features.appconfig.tables.reports import (
     reports_topic,
     touch_applications,
 )
-from registry.features.appconfig.tables.served_releases import current_of, named_services
+from registry.features.appconfig.tables.served_releases import named_services, served_release_of
 from registry.state.acl.declarations import unfiltered, validate_stored
 from registry.state.base import Command, Query, Refused, Transaction
 from registry.state.catalog.records import fold, get_service
@@ -151,7 +151,7 @@ class StoreReports(Command[None], tag="config-report", frozen=True, kw_only=True
     @override
     def apply(self, tx: Transaction) -> Refused | None:
         takes_any = state_level(tx) >= ANY_SERVICE_LEVEL
-        members = None if takes_any else named_services(tx, current_of(tx, self.app))
+        members = None if takes_any else named_services(tx, served_release_of(tx, self.app))
         for at, (notice, missed) in enumerate(_paired(self.all_notices, self.missed)):
             if refused := self._store(
                 tx, notice, missed, members, is_unapplied=at in self.unapplied
@@ -255,7 +255,7 @@ class CheckReports(
         index = max(bucket_indexes(reader, {bucket_of(it.instance) for it in self.notices}) or [0])
         if not _writes_any_service(permissions):
             return index, [(Outcome.DENIED, "")] * len(self.notices)
-        named = named_services(reader, current_of(reader, self.app))
+        named = named_services(reader, served_release_of(reader, self.app))
         instances = self._find(permissions, reader, self.notices, named)
         if state_level(reader) >= ANY_SERVICE_LEVEL and not self.only_named:
             rest = [notice for notice in self.notices if not instances[notice]]

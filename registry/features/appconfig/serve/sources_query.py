@@ -22,7 +22,7 @@ from registry.appconfig.revisions.revision import Revision
 from registry.characters import is_printable
 from registry.errors import InvalidInput
 from registry.features.appconfig.rollout.storage import (
-    TRIALS,
+    CANARIES,
     Activity,
     Pin,
     activity_of,
@@ -45,10 +45,10 @@ from registry.features.appconfig.tables.permissions import (
 from registry.features.appconfig.tables.reports import bucket_of
 from registry.features.appconfig.tables.repositories import CLAIMS_TOPIC, head_of, head_topic
 from registry.features.appconfig.tables.served_releases import (
-    Current,
-    current_of,
+    ServedRelease,
     revision_of,
     served_index,
+    served_release_of,
     served_topics,
 )
 from registry.features.appconfig.tables.spring_permissions import other_name_error
@@ -141,7 +141,9 @@ class Choice(NamedTuple):
     pins: tuple[Pin, ...]  # all groups of instances that get another release than the current one
 
 
-def choose_release(current: Current, activity: Activity, restore_index: int, pin: int) -> Choice:
+def choose_release(
+    current: ServedRelease, activity: Activity, restore_index: int, pin: int
+) -> Choice:
     """Return the release that an instance gets. `pin` is the release a rollout gave it, or 0."""
     if activity.began_index < restore_index:
         # Ignore a rollout that a snapshot has restored: it may have been rolled back since, and the
@@ -185,7 +187,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         named = (each for each in self.profiles if each != DEFAULT)
         if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
             return 0, denial
-        current = current_of(reader, self.app)
+        current = served_release_of(reader, self.app)
         activity = activity_of(reader, self.app)
         floor = last_indexes(reader).restore_index  # a restore may change the number of the release
         index = max(served_index(reader, current), activity.modify_index, floor)
@@ -219,7 +221,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        current = current_of(reader, self.app)
+        current = served_release_of(reader, self.app)
         served = served_topics(current)
         if self.file:  # the profiles of other applications decide who may read it
             served += (head_topic(current.repository),)
@@ -237,8 +239,10 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         If the node is only a guess, all instances with this id must have the same release.
         """
         wanted = fold(self.instance)
-        trials = (TRIALS.get(reader, *at, self.app) for at in activity.places if at[1] == wanted)
-        same = [each for each in trials if each and each.instance.follows]
+        canaries = (
+            CANARIES.get(reader, *at, self.app) for at in activity.places if at[1] == wanted
+        )
+        same = [each for each in canaries if each and each.instance.follows]
         numbers = {fold(each.instance.node): each.number for each in same}
         if fold(self.node) in numbers or not (same and self.is_node_guessed):
             return numbers.get(fold(self.node), 0)

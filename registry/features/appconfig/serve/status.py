@@ -16,9 +16,9 @@ from registry.features.appconfig.rollout.records import SERVING, Place
 from registry.features.appconfig.rollout.rollback_wait import Excuses, undone_rollouts
 from registry.features.appconfig.rollout.storage import (
     activity_of,
+    canaries_of,
     pins_topic,
     rollout_topic,
-    trials_of,
     unfinished_rollout,
 )
 from registry.features.appconfig.serve.missed_variables import missed_warning
@@ -41,10 +41,10 @@ from registry.features.appconfig.tables.reports import (
 )
 from registry.features.appconfig.tables.repositories import head_topic
 from registry.features.appconfig.tables.served_releases import (
-    Current,
-    current_of,
+    ServedRelease,
     member_services,
     revision_of,
+    served_release_of,
     served_topics,
 )
 from registry.state.acl.declarations import any_token, unfiltered
@@ -88,7 +88,7 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
 
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Status]:
-        served = current_of(reader, self.app)
+        served = served_release_of(reader, self.app)
         found = instances_of_application(reader, served, permissions)
         reports = [
             REPORTS.get(reader, self.app, *place)
@@ -120,7 +120,7 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        current = current_of(reader, self.app)
+        current = served_release_of(reader, self.app)
         served = *served_topics(current), head_topic(current.repository), pins_topic(self.app)
         health = map(service_topic, sorted(member_services(reader, current)))
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)
@@ -146,12 +146,12 @@ class ListReportedApplications(
         return 0
 
 
-def _releases_at(reader: Reader, current: Current, places: list[Place]) -> list[Choice]:
+def _releases_at(reader: Reader, current: ServedRelease, places: list[Place]) -> list[Choice]:
     """Return the release that is served to each of these instances."""
     activity = activity_of(reader, current.app)
     floor = last_indexes(reader).restore_index
-    trials = trials_of(reader, current.app)
-    pins = {each.instance.place: each.number for each in trials if each.instance.follows}
+    canaries = canaries_of(reader, current.app)
+    pins = {each.instance.place: each.number for each in canaries if each.instance.follows}
     return [choose_release(current, activity, floor, pins.get(at, 0)) for at in places]
 
 
@@ -168,7 +168,7 @@ def _excused(reader: Reader, app: str, reports: list[Report], health: list[str])
 def _warnings(
     permissions: Permissions,
     reader: Reader,
-    current: Current,
+    current: ServedRelease,
     reports: list[Report],
     choices: list[Choice],
 ) -> dict[int, str]:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
 from registry.api_objects.releases import ApplicationObject, RepositoryObject, UnfinishedObject
-from registry.appconfig.revisions.comparison import Case, needed_objects
+from registry.appconfig.revisions.comparison import RevisionPair, needed_objects
 from registry.features.appconfig.rollout.queries import is_approvable
 from registry.features.appconfig.rollout.queue import queued_rollouts
 from registry.features.appconfig.rollout.storage import unfinished_rollout
@@ -32,11 +32,11 @@ from registry.features.appconfig.tables.repositories import (
     owned_claims,
 )
 from registry.features.appconfig.tables.served_releases import (
-    Current,
-    current_of,
+    ServedRelease,
     known_applications,
     named_services,
     revision_of,
+    served_release_of,
     served_topics,
 )
 from registry.features.appconfig.tables.spring_permissions import validate_other_names
@@ -50,7 +50,7 @@ from registry.storage.store import Reader
 class ListApplications(
     Listing[ApplicationObject], tag="config-release-applications", frozen=True, kw_only=True
 ):
-    """Lists the known applications (`Current.is_known`), sorted by name.
+    """Lists the known applications (`ServedRelease.is_known`), sorted by name.
 
     With `app`, returns only that application, even if it is not known.
     """
@@ -70,7 +70,7 @@ class ListApplications(
     def rows_as(
         self, permissions: Permissions, reader: Reader
     ) -> Generator[ApplicationObject, None, int]:
-        rows = [current_of(reader, self.app)] if self.app else known_applications(reader)
+        rows = [served_release_of(reader, self.app)] if self.app else known_applications(reader)
         if self.service:
             service = fold(self.service)
             reported = _reported_by(permissions, reader, service)
@@ -101,7 +101,7 @@ def _time_and_message(reader: Reader, number: int) -> tuple[str, str]:
 def _application(
     permissions: Permissions,
     reader: Reader,
-    current: Current,
+    current: ServedRelease,
     origin_of: Callable[[int], tuple[str, str]],
 ) -> ApplicationObject | None:
     """Describe an application, with only the profiles and releases that the token may see."""
@@ -136,7 +136,7 @@ def _application(
     )
 
 
-def stays_behind(reader: Reader, current: Current) -> bool:
+def stays_behind(reader: Reader, current: ServedRelease) -> bool:
     """Whether the repository has newer files for the application than it is served.
 
     If a rollout is unfinished, the files that it will bring are compared instead.
@@ -184,7 +184,7 @@ class ListRepositories(
         return 0
 
 
-class GetOverrides(Query[Case], tag="config-overrides", frozen=True, kw_only=True):
+class GetOverrides(Query[RevisionPair], tag="config-overrides", frozen=True, kw_only=True):
     """Returns an application's current revision, which includes its overrides.
 
     If there are overrides, its documents are returned too, to show the values in the files.
@@ -201,15 +201,15 @@ class GetOverrides(Query[Case], tag="config-overrides", frozen=True, kw_only=Tru
         validate_reader(permissions, folder_of(self.app))
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Case]:
-        current = current_of(reader, self.app)
+    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, RevisionPair]:
+        current = served_release_of(reader, self.app)
         revision = shown_revision(permissions, revision_of(reader, current))
         if revision.overrides:
             validate_other_names(permissions, reader, current, [revision])
         needed = sorted(needed_objects(revision)) if revision.overrides else []
         objects = {each: packed_object(reader, each) for each in needed}
-        return 0, Case(self.app, revision, revision, objects)
+        return 0, RevisionPair(self.app, revision, revision, objects)
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return served_topics(current_of(reader, self.app))
+        return served_topics(served_release_of(reader, self.app))

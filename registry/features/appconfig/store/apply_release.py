@@ -29,7 +29,7 @@ from registry.features.appconfig.rollout.storage import (
     unfinished_rollout,
 )
 from registry.features.appconfig.store.branch_heads import BY_HAND, note_files
-from registry.features.appconfig.store.chunks import take_pieces
+from registry.features.appconfig.store.chunks import take_chunks
 from registry.features.appconfig.store.retention import make_room
 from registry.features.appconfig.tables.commits import forget_commits
 from registry.features.appconfig.tables.edits import Edit
@@ -54,13 +54,13 @@ from registry.features.appconfig.tables.repositories import (
     put_repository,
 )
 from registry.features.appconfig.tables.served_releases import (
-    CURRENT,
-    Current,
-    current_of,
-    delete_current,
-    put_current,
+    SERVED_RELEASES,
+    ServedRelease,
+    delete_served_release,
     put_hold,
     put_resumed_hold,
+    put_served_release,
+    served_release_of,
 )
 from registry.state.authors import author_of
 from registry.state.base import Command, NeededStep, Refused, Transaction
@@ -107,9 +107,9 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     owned_claims: tuple[str, ...] = msgspec.field(default=(), name="held_claims")
     claims: dict[str, tuple[str, str]] = {}  # claimed name or prefix -> (old, new) repository
 
-    # New `Current` rows, for applications that get their own revision, stay on old files because
-    # the new ones are broken, or move to another repository.
-    rows: tuple[Current, ...] = ()
+    # New `ServedRelease` rows, for applications that get their own revision, stay on old files
+    # because the new ones are broken, or move to another repository.
+    rows: tuple[ServedRelease, ...] = ()
     # Applications that were pinned to old files, and now get the repository's latest files again.
     freed: tuple[str, ...] = ()
     ended: tuple[str, ...] = ()  # the applications whose unfinished rollout is aborted
@@ -130,28 +130,28 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     dequeued: Annotated[int, Since(2)] = 0
     #: Whether files are applied by hand over a followed branch, whose commit they then overtake.
     is_by_hand: Annotated[bool, Since(2)] = False
-    #: Application -> its new `Current.hold_cause`.
+    #: Application -> its new `ServedRelease.hold_cause`.
     holds: Annotated[dict[str, str], Since(3)] = msgspec.field(default={}, name="pauses")
-    #: Application -> its new `Current.guarded_by`.
+    #: Application -> its new `ServedRelease.guarded_by`.
     guards: Annotated[dict[str, str], Since(4)] = {}
     #: Without it, a rollback ends all releases that wait for approval.
     rejection: Annotated[Rejection | None, Since(7)] = None
     #: The feature level that a tree or a revision needs, if any. Servers do not look into the
     #: bytes of `objects`, so each later level needs a field like this.
     objects_level: Annotated[int, Since(7)] = 0
-    #: If not empty, the digest of the stored pieces that have the `BULK_FIELDS`. See
+    #: If not empty, the digest of the stored chunks that have the `BULK_FIELDS`. See
     #: `plan/log_entry.py`.
-    pieces: Annotated[str, Since(7)] = ""
+    chunks: Annotated[str, Since(7)] = msgspec.field(default="", name="pieces")
     has_objects_of_level_8: Annotated[bool, Since(8)] = False  # see `objects_level`
 
     def completed(self, tx: Transaction) -> Prepared | None:
-        """Take the fields that are in the pieces. Return None if others have replaced them."""
-        if not self.pieces:
+        """Take the fields that are in the chunks. Return None if others have replaced them."""
+        if not self.chunks:
             return self
-        if (data := take_pieces(tx, self.pieces)) is None:
+        if (data := take_chunks(tx, self.chunks)) is None:
             return None
         bulk = msgspec.msgpack.decode(zlib.decompress(data), type=Prepared)
-        return replace(self, pieces="", **{name: getattr(bulk, name) for name in BULK_FIELDS})
+        return replace(self, chunks="", **{name: getattr(bulk, name) for name in BULK_FIELDS})
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -249,12 +249,12 @@ def _has_moved(reader: Reader, prepared: Prepared) -> bool:
     if any(holder_of(reader, claim) != old for claim, (old, _) in prepared.claims.items()):
         return True
     for app, index in prepared.expected.items():
-        if (CURRENT.get(reader, app) or Current(app=app)).modify_index != index:
+        if (SERVED_RELEASES.get(reader, app) or ServedRelease(app=app)).modify_index != index:
             return True
     # An application's first row copies its files from the repository's last full release (the
     # head). The row is outdated if there has been another full release since it was prepared.
     new_rows = (each for each in prepared.rows if not each.modify_index)
-    return any(current_of(reader, each.app).last_head != each.last_head for each in new_rows)
+    return any(served_release_of(reader, each.app).last_head != each.last_head for each in new_rows)
 
 
 def _end_rollouts(tx: Transaction, prepared: Prepared, message: str) -> None:
@@ -297,7 +297,7 @@ def _begin_rollouts(tx: Transaction, prepared: Prepared, number: int) -> None:
         else:
             begin_rollout(tx, rollout)
     for rest in prepared.continuations:
-        current = current_of(tx, rest.rollout.app)
+        current = served_release_of(tx, rest.rollout.app)
         beneath = urgent[current.app] or current
         first = get_release(tx, rest.rollout.edits[0].number)
         rollout = replace(
@@ -322,7 +322,7 @@ def _leave_queue(tx: Transaction, rollout: Rollout) -> Rollout:
     queued = get_rollout(tx, app, rollout.number)
     assert queued is not None, "a release is refused if the queue has changed since it was prepared"
     rollout = replace(rollout, approved_by=queued.approved_by)
-    current = current_of(tx, app)
+    current = served_release_of(tx, app)
     is_overtaken = rollout.number < max(
         current.number, current.rollout, activity_of(tx, app).number
     )
@@ -377,8 +377,10 @@ def _used_objects(prepared: Prepared) -> list[str]:
 
 
 def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
-    """Store the repository, its claims, and the `Current` rows that change without a rollout."""
-    moved = {it.app for it in prepared.rows if current_of(tx, it.app).repository != it.repository}
+    """Store the repository, its claims, and the served releases that change without a rollout."""
+    moved = {
+        it.app for it in prepared.rows if served_release_of(tx, it.app).repository != it.repository
+    }
     for claim, (_, holder) in prepared.claims.items():
         put_claim(tx, claim, holder)
     if (repository := prepared.repository) is not None:
@@ -386,14 +388,14 @@ def _move_names(tx: Transaction, prepared: Prepared, number: int) -> None:
             repository = replace(repository, head=number, tree=prepared.tree)
         put_repository(tx, repository)
     for row in prepared.rows:
-        old = CURRENT.get(tx, row.app) or row  # this command may just have changed the row
+        old = SERVED_RELEASES.get(tx, row.app) or row  # this command may just have changed the row
         if row.app in moved:  # `last_head` refers to a release of the previous repository
             old = replace(old, last_head=0)
-        put_current(
+        put_served_release(
             tx, replace(old, repository=row.repository, keeps_valid_files=row.keeps_valid_files)
         )
     for app in prepared.freed:
-        delete_current(tx, app)
+        delete_served_release(tx, app)
 
 
 PREPARE: Final = NeededStep("prepare release", "appconfig", (ApplyRelease,))

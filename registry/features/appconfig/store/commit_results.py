@@ -37,10 +37,10 @@ from registry.features.appconfig.tables.permissions import (
 from registry.features.appconfig.tables.releases import RELEASES, get_release, part_of
 from registry.features.appconfig.tables.repositories import get_repository, owned_claims
 from registry.features.appconfig.tables.served_releases import (
-    CURRENT,
-    Current,
-    current_of,
+    SERVED_RELEASES,
+    ServedRelease,
     revision_of,
+    served_release_of,
 )
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
@@ -116,7 +116,7 @@ def _may_see(permissions: Permissions, reader: Reader, repository: str) -> bool:
     """Whether the token may read a claim or a known application of the repository."""
     if any(may_read_claims(permissions, [each]) for each in _claims_of(reader, repository)):
         return True
-    apps = (each.app for each in CURRENT.scan(reader) if each.repository == repository)
+    apps = (each.app for each in SERVED_RELEASES.scan(reader) if each.repository == repository)
     return any(may_read_folder(permissions, app) for app in apps)
 
 
@@ -156,9 +156,11 @@ def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]
         return
     stops = {app: each.reason for each in commit.stops for app in each.applications}
     repeating = set(commit.repeating)
-    known = (each.app for each in CURRENT.scan(reader) if each.repository == repository.name)
+    known = (
+        each.app for each in SERVED_RELEASES.scan(reader) if each.repository == repository.name
+    )
     for app in sorted({*known, *named_in(tree), *stops}):
-        current = current_of(reader, app)
+        current = served_release_of(reader, app)
         wanted = tree.content_of(app)
         is_own = current.repository in ("", repository.name) and tree.is_claimed(app)
         # A name without a row has no rollout that could be approved, so nothing is served to it.
@@ -183,12 +185,12 @@ def _standings(reader: Reader, commit: Commit) -> Iterator[CommitStandingObject]
             yield _overtaken(reader, claim, repository.head)
 
 
-def _files(reader: Reader, holder: Rollout | Current | storage.Pin) -> Content:
+def _files(reader: Reader, holder: Rollout | ServedRelease | storage.Pin) -> Content:
     return get_revision(reader, holder.revision).content
 
 
 def _standing(
-    reader: Reader, commit: Commit, current: Current, wanted: Content
+    reader: Reader, commit: Commit, current: ServedRelease, wanted: Content
 ) -> CommitStandingObject | None:
     """Return the standing if the application has these files or is about to get them, else None."""
     app = current.app
@@ -219,7 +221,7 @@ def _standing(
 
 
 def _kept_back(
-    reader: Reader, commit: Commit, current: Current, wanted: Content, reason: str
+    reader: Reader, commit: Commit, current: ServedRelease, wanted: Content, reason: str
 ) -> CommitStandingObject | None:
     """Return the standing of files that had to wait for `resume`; None if they have been tried."""
     app = current.app
@@ -243,7 +245,7 @@ def _keeps_older_files(reader: Reader, rollout: Rollout, commit: Commit, wanted:
 
 
 def _served(
-    reader: Reader, commit: Commit, current: Current, wanted: Content
+    reader: Reader, commit: Commit, current: ServedRelease, wanted: Content
 ) -> CommitStandingObject:
     """Return the standing of files that the application's current release has."""
     app = current.app
@@ -275,7 +277,7 @@ def _with_failed_services(
 
 
 def _why_not_served(
-    reader: Reader, commit: Commit, current: Current, wanted: Content
+    reader: Reader, commit: Commit, current: ServedRelease, wanted: Content
 ) -> CommitStandingObject:
     app = current.app
     rollouts = storage.rollouts_of(reader, app)
@@ -356,10 +358,10 @@ class GetReleaseOrigin(
         changes_files = rollout.files_number != old_files
         release = get_release(reader, old_files if rollout.rollback_of else rollout.files_number)
         evidence = storage.RESULTS.get(reader, self.app, part_of(self.number))
-        trials = evidence.trials if evidence else ()
+        canaries = evidence.canaries if evidence else ()
         failing = [
             each.instance
-            for each in trials
+            for each in canaries
             if not each.runs_release or (each.failures and not each.has_only_restarted)
         ]
         edits = () if rollout.rollback_of else rollout.edits
@@ -375,7 +377,7 @@ class GetReleaseOrigin(
             source=source,
             is_resumed=is_resumed,
             message=own.message if own else "",
-            guarded_by=current_of(reader, self.app).held_by,
+            guarded_by=served_release_of(reader, self.app).held_by,
             overrides=tuple(sorted(overrides)),
             commit=release.commit if release and changes_files else "",
             commit_author=release.commit_author if release and changes_files else "",

@@ -16,7 +16,7 @@ from registry.features.appconfig.rollout.storage import get_rollout, last_rollou
 from registry.features.appconfig.tables.objects import get_revision, get_tree
 from registry.features.appconfig.tables.releases import RELEASES, Release, get_release
 from registry.features.appconfig.tables.repositories import best_claim
-from registry.features.appconfig.tables.served_releases import Current, revision_of
+from registry.features.appconfig.tables.served_releases import ServedRelease, revision_of
 from registry.storage.store import Reader
 
 
@@ -28,14 +28,14 @@ class Earlier(NamedTuple):
     is_withdrawn: bool = False
 
 
-def was_head_for(current: Current, release: Release) -> bool:
+def was_head_for(current: ServedRelease, release: Release) -> bool:
     """Whether the application was served this full release directly, without its own revision."""
     if release.repository != current.repository or release.number > current.last_head:
         return False
     return bool(release.tree and best_claim(release.claims, current.app))
 
 
-def served_releases(reader: Reader, current: Current, until: int) -> Iterator[Earlier]:
+def served_releases(reader: Reader, current: ServedRelease, until: int) -> Iterator[Earlier]:
     """Yield the stored releases up to `until` that were served to all instances, newest first."""
     for each in reversed(rollouts_of(reader, current.app)):
         if each.number <= until and each.state.is_published:
@@ -50,7 +50,7 @@ def served_releases(reader: Reader, current: Current, until: int) -> Iterator[Ea
             yield Earlier(head.number, Revision(content), head.number)
 
 
-def revision_as_of(reader: Reader, current: Current, number: int) -> Revision:
+def revision_as_of(reader: Reader, current: ServedRelease, number: int) -> Revision:
     """Return the application's revision as of a release, or `EMPTY` if that is no longer stored."""
     if rollout := get_rollout(reader, current.app, number):
         return get_revision(reader, rollout.revision)
@@ -67,7 +67,9 @@ def _restored(revision: Revision) -> object:
     return replace(revision.content, approval=()), plain
 
 
-def served_before(current: Current, skipped: Earlier | None, reader: Reader) -> Earlier | None:
+def served_before(
+    current: ServedRelease, skipped: Earlier | None, reader: Reader
+) -> Earlier | None:
     """Return the latest earlier release with different files or overrides, or one before `skipped`.
 
     After a rollback, the search continues before that rollback's target.
@@ -79,7 +81,7 @@ def served_before(current: Current, skipped: Earlier | None, reader: Reader) -> 
     return next((each for each in served if _restored(each.revision) != present), None)
 
 
-def _changed_only_secrets(reader: Reader, current: Current) -> bool:
+def _changed_only_secrets(reader: Reader, current: ServedRelease) -> bool:
     """Whether the current release has changed something, but nothing that a rollback restores."""
     own = get_rollout(reader, current.app, current.number)
     if own is None or own.rollback_of:
@@ -90,7 +92,7 @@ def _changed_only_secrets(reader: Reader, current: Current) -> bool:
 
 
 def rollback_target(
-    reader: Reader, current: Current, number: int, before: Earlier | None
+    reader: Reader, current: ServedRelease, number: int, before: Earlier | None
 ) -> Earlier:
     """Return the release to go back to; 0 means `before`. Raises `NotFound`, `InvalidInput`."""
     app = current.app

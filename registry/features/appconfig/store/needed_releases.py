@@ -10,11 +10,11 @@ from registry.appconfig.revisions.revision import Profiles
 from registry.features.appconfig.rollout.fleet import reported_profiles
 from registry.features.appconfig.rollout.records import Rollout
 from registry.features.appconfig.rollout.storage import newest_rollouts
-from registry.features.appconfig.tables.served_releases import Current
+from registry.features.appconfig.tables.served_releases import ServedRelease
 from registry.storage.store import Reader
 
 
-def needed_releases(reader: Reader, current: Current) -> set[int]:
+def needed_releases(reader: Reader, current: ServedRelease) -> set[int]:
     """Return an application's served release, the targets of a rollback, and its last failure.
 
     A rollback skips the releases that made no difference to the instances. So the last release that
@@ -33,7 +33,7 @@ def needed_releases(reader: Reader, current: Current) -> set[int]:
     return needed
 
 
-def _last_failure(reader: Reader, current: Current) -> list[int]:
+def _last_failure(reader: Reader, current: ServedRelease) -> list[int]:
     """Return the newest release that was taken back, unless newer files have been served since."""
     for rollout in newest_rollouts(reader, current.app):
         if rollout.number <= current.files_number:
@@ -43,7 +43,7 @@ def _last_failure(reader: Reader, current: Current) -> list[int]:
     return []
 
 
-def _served(reader: Reader, current: Current) -> Iterator[Rollout]:
+def _served(reader: Reader, current: ServedRelease) -> Iterator[Rollout]:
     """Yield the served releases, the newest first, without rollbacks and what they have undone."""
     until = current.number
     for rollout in newest_rollouts(reader, current.app):

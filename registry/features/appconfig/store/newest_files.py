@@ -10,7 +10,7 @@ from registry.features.appconfig.tables.commits import COMMITS, last_commit
 from registry.features.appconfig.tables.objects import get_revision, get_tree
 from registry.features.appconfig.tables.releases import get_release
 from registry.features.appconfig.tables.repositories import get_head
-from registry.features.appconfig.tables.served_releases import Current, is_behind
+from registry.features.appconfig.tables.served_releases import ServedRelease, is_behind
 from registry.storage.store import Reader
 
 
@@ -19,7 +19,7 @@ class Newest(NamedTuple):
     content: Content  # empty if they are no longer stored
 
 
-def newest_files(current: Current, reader: Reader) -> Newest:
+def newest_files(current: ServedRelease, reader: Reader) -> Newest:
     """Return the files of the followed branch's head, or else the files that were applied last."""
     name = current.repository
     number = get_head(reader, name).head
@@ -33,7 +33,7 @@ def newest_files(current: Current, reader: Reader) -> Newest:
     return Newest(number, directory_of(reader, name, number).content_of(current.app))
 
 
-def lacks_files(reader: Reader, current: Current, revision: Revision) -> bool:
+def lacks_files(reader: Reader, current: ServedRelease, revision: Revision) -> bool:
     """Like `is_behind`, but False if the revision's files have since been applied with `-app`."""
     if not is_behind(reader, current, revision):
         return False

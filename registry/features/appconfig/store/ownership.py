@@ -1,9 +1,9 @@
 """Which applications belong to a repository, before and after a release.
 
-A repository claims application names (`web`) or prefixes (`web-*`). An application with a `Current`
-row belongs to the repository in that row. Any other application belongs to the repository with the
-most specific claim. Only the claims that a release adds are checked for conflicts, so a repository
-can still release after another has taken over one of its applications.
+A repository claims application names (`web`) or prefixes (`web-*`). An application with a
+`ServedRelease` row belongs to the repository in that row. Any other application belongs to the
+repository with the most specific claim. Only the claims that a release adds are checked for
+conflicts, so a repository can still release after another has taken over one of its applications.
 """
 
 from collections.abc import Collection
@@ -15,7 +15,7 @@ from registry.appconfig.files.profile_selection import MANIFEST, is_name
 from registry.appconfig.files.tree import Tree
 from registry.features.appconfig.tables.reports import has_reports, reported_applications
 from registry.features.appconfig.tables.repositories import CLAIMS, Repository, best_claim, head_of
-from registry.features.appconfig.tables.served_releases import CURRENT, Current
+from registry.features.appconfig.tables.served_releases import SERVED_RELEASES, ServedRelease
 from registry.state.catalog.records import instances_of
 from registry.storage.store import Reader
 from registry.values.text.quote import first_few
@@ -33,7 +33,7 @@ class Ownership(msgspec.Struct, frozen=True):
     repository: str
     before: dict[str, str]  # claim -> the repository that holds it
     after: dict[str, str]
-    rows: dict[str, Current]  # the `Current` rows of all repositories, by application
+    rows: dict[str, ServedRelease]  # the `ServedRelease` rows of all repositories, by application
     # The claims and applications that the release takes from other repositories.
     taken: frozenset[str]
 
@@ -50,7 +50,7 @@ class Ownership(msgspec.Struct, frozen=True):
         before = {each.claim: each.repository for each in CLAIMS.scan(reader)}
         others = {claim: holder for claim, holder in before.items() if holder != name}
         after = dict.fromkeys(claims, name) | others | dict.fromkeys(asserted, name)
-        rows = {each.app: each for each in CURRENT.scan(reader)}
+        rows = {each.app: each for each in SERVED_RELEASES.scan(reader)}
         foreign = {app for app, row in rows.items() if row.repository not in ("", name)}
         for other in sorted(set(others.values())) if asserted else ():
             named = (app for app in named_in(head_of(reader, other)) if app not in rows)

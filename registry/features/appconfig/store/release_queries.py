@@ -40,7 +40,7 @@ from registry.features.appconfig.tables.releases import (
     release_topic,
     unknown_release,
 )
-from registry.features.appconfig.tables.served_releases import current_of, revision_of
+from registry.features.appconfig.tables.served_releases import revision_of, served_release_of
 from registry.features.appconfig.tables.spring_permissions import (
     may_read_revisions,
     validate_other_names,
@@ -138,7 +138,7 @@ class ListReleases(Listing[Summary], tag="config-release-list", frozen=True, kw_
 
     @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Summary, None, int]:
-        current = current_of(reader, self.app)
+        current = served_release_of(reader, self.app)
         for each in RELEASES.scan(reader, reverse=True):
             if not self.app:
                 is_listed = may_see(permissions, each)
@@ -223,10 +223,12 @@ class GetRelease(
             return 0, release
         wanted = (self.app,) if self.app else release.applications
         apps = [app for app in wanted if may_read_folder(permissions, app)]
-        new = {app: revision_as_of(reader, current_of(reader, app), self.number) for app in apps}
+        new = {
+            app: revision_as_of(reader, served_release_of(reader, app), self.number) for app in apps
+        }
         old = {app: self._earlier_revision(reader, app) for app in apps if self.is_compared}
         for app in apps:
-            current = current_of(reader, app)
+            current = served_release_of(reader, app)
             revisions = new[app], old.get(app, EMPTY)
             if self.app:
                 validate_other_names(permissions, reader, current, revisions)
@@ -251,7 +253,9 @@ class GetRelease(
 
     def _readable(self, permissions: Permissions, reader: Reader) -> Release | Refused:
         release = get_release(reader, number := self.number)
-        was_head = release and self.app and was_head_for(current_of(reader, self.app), release)
+        was_head = (
+            release and self.app and was_head_for(served_release_of(reader, self.app), release)
+        )
         if release is None or not (was_head or may_see(permissions, release)):
             return unknown_release(number)
         if release.is_purged:
@@ -274,7 +278,7 @@ class GetRelease(
         )
 
     def _earlier_revision(self, reader: Reader, app: str) -> Revision:
-        current = current_of(reader, app)
+        current = served_release_of(reader, app)
         rollout = get_rollout(reader, app, self.number)
         if rollout and rollout.former == current.number:
             # Use the served revision, because the release that it came from may have been removed.

@@ -39,7 +39,7 @@ from registry.features.appconfig.tables.releases import (
     unknown_release,
 )
 from registry.features.appconfig.tables.repositories import get_repository
-from registry.features.appconfig.tables.served_releases import CURRENT, Current
+from registry.features.appconfig.tables.served_releases import SERVED_RELEASES, ServedRelease
 from registry.state.base import Command, Refused, Transaction
 from registry.state.level import state_level
 from registry.state.tables import rows_under
@@ -82,7 +82,7 @@ def make_room(tx: Transaction) -> None:
     *older, new = RELEASES.scan(tx)
     if sum(map(_weight, (*older, new))) <= STORED_BYTES_MAX:
         return
-    rows = list(CURRENT.scan(tx))
+    rows = list(SERVED_RELEASES.scan(tx))
     unfinished = {each.rollout for each in rows}
     ranks = _ranks(tx, rows, older)
     unfinished.update(each.number for each in ACTIVITIES.scan(tx))
@@ -103,7 +103,11 @@ def make_room(tx: Transaction) -> None:
 
 
 def _remove_needed_last(
-    tx: Transaction, rows: list[Current], ended: list[Release], new: Release, excess_weight: int
+    tx: Transaction,
+    rows: list[ServedRelease],
+    ended: list[Release],
+    new: Release,
+    excess_weight: int,
 ) -> None:
     """Remove releases until the measured size fits, or the upper bound does.
 
@@ -114,7 +118,7 @@ def _remove_needed_last(
     excess_bytes = sum(rows_bytes) + sum(map(_overhead, (*ended, new))) - STORED_BYTES_MAX
     if excess_bytes <= 0:
         return
-    users = defaultdict[int, list[Current]](list)
+    users = defaultdict[int, list[ServedRelease]](list)
     for row in rows:
         for number in needed_releases(tx, row):
             users[number].append(row)
@@ -188,7 +192,7 @@ def _fair_order(releases: list[Release]) -> list[Release]:
     return order
 
 
-def _ranks(reader: Reader, rows: list[Current], older: list[Release]) -> dict[int, int]:
+def _ranks(reader: Reader, rows: list[ServedRelease], older: list[Release]) -> dict[int, int]:
     """Rank the releases that are worth keeping, by number. The highest rank is removed last.
 
     The last served releases of many applications can fill the store. So the newest quarter of all
@@ -289,5 +293,5 @@ def _is_served(reader: Reader, release: Release, rollouts: list[Rollout]) -> boo
     """Whether the release's files are still served, so that a purge would erase nothing."""
     if release.tree:
         return get_repository(reader, release.repository).tree == release.tree
-    rows = ((CURRENT.get(reader, each.app), each.revision) for each in rollouts)
+    rows = ((SERVED_RELEASES.get(reader, each.app), each.revision) for each in rollouts)
     return all(row is not None and row.revision == revision for row, revision in rows)

@@ -33,7 +33,7 @@ class Repository(msgspec.Struct, frozen=True):
     claims: tuple[str, ...] = ()
     head: int = 0  # the number of the last release of the whole directory
     tree: str = ""  # the id of the `Tree` of the release `head`
-    modify_index: int = 0  # also rises when one of its applications gets a `Current` row
+    modify_index: int = 0  # also rises when one of its applications gets a `ServedRelease` row
 
 
 class Head(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
 """What each application is served.
 
-    config-current  application -> Current
+    config-current  application -> ServedRelease
 
 An application with a row has its own revision. Any other application is served from the last full
 release (the head) of the repository that claims its name.
@@ -34,7 +34,7 @@ from registry.storage.store import Reader
 from registry.values.fields.levels import Since
 
 
-class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class ServedRelease(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The release that an application is served. The row stays when old releases are removed."""
 
     app: str
@@ -75,23 +75,23 @@ class Current(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 HOLD_LEVEL: Final = 3  # the feature level of `paused_by`
 
-CURRENT: Final = Table("config-current", Current)
+SERVED_RELEASES: Final = Table("config-current", ServedRelease)
 
 
-def current_of(reader: Reader, app: str) -> Current:
+def served_release_of(reader: Reader, app: str) -> ServedRelease:
     """Return an application's row, or derive one from its repository's last full release."""
     if not is_printable(app):  # a name in a request need not be UTF-8
-        return Current(app=app)
-    if (row := CURRENT.get(reader, app)) is not None:
+        return ServedRelease(app=app)
+    if (row := SERVED_RELEASES.get(reader, app)) is not None:
         return row
     repository = get_head(reader, claimant_of(reader, app))
     head = repository.head
-    return Current(
+    return ServedRelease(
         app=app, repository=repository.name, number=head, files_number=head, last_head=head
     )
 
 
-def revision_of(reader: Reader, current: Current) -> Revision:
+def revision_of(reader: Reader, current: ServedRelease) -> Revision:
     """Return the revision that an application's instances get, except for canaries."""
     if current.has_row:
         return get_revision(reader, current.revision)
@@ -100,27 +100,27 @@ def revision_of(reader: Reader, current: Current) -> Revision:
     return EMPTY if content.approval else Revision(content)
 
 
-def named_services(reader: Reader, current: Current) -> set[str]:
+def named_services(reader: Reader, current: ServedRelease) -> set[str]:
     """The services whose instances belong to an application even without a report, in lower case.
 
     These are the service with the application's name, and the services that the manifest lists, in
     the current release or in the rollout.
     """
     revisions = revision_of(reader, current), get_revision(reader, current.rollout_revision)
-    listed = (name for each in revisions for name in each.content.terms.services)
+    listed = (name for each in revisions for name in each.content.strategy.services)
     return set(map(fold, (current.app, *listed)))
 
 
-def member_services(reader: Reader, current: Current) -> set[str]:
+def member_services(reader: Reader, current: ServedRelease) -> set[str]:
     """The named services of an application, and those of the instances that report it."""
     return named_services(reader, current) | reporting_services(reader, current.app)
 
 
-def known_applications(reader: Reader) -> Iterator[Current]:
-    return (each for each in CURRENT.scan(reader) if each.is_known)
+def known_applications(reader: Reader) -> Iterator[ServedRelease]:
+    return (each for each in SERVED_RELEASES.scan(reader) if each.is_known)
 
 
-def is_behind(reader: Reader, current: Current, revision: Revision) -> bool:
+def is_behind(reader: Reader, current: ServedRelease, revision: Revision) -> bool:
     """Whether the repository's last full release has newer, different files for the application."""
     repository = get_head(reader, current.repository)
     if current.files_number >= repository.head:
@@ -129,46 +129,46 @@ def is_behind(reader: Reader, current: Current, revision: Revision) -> bool:
     return bool(content.files) and content != revision.content
 
 
-def served_topics(current: Current) -> tuple[Topic, ...]:
-    """The topics that are touched when `current_of` gets another answer."""
+def served_topics(current: ServedRelease) -> tuple[Topic, ...]:
+    """The topics that are touched when `served_release_of` gets another answer."""
     own = _topic(current.app)
     return (own,) if current.has_row else (own, CLAIMS_TOPIC, head_topic(current.repository))
 
 
-def served_index(reader: Reader, current: Current) -> int:
-    """Return an index since which the answer of `current_of` has not changed."""
+def served_index(reader: Reader, current: ServedRelease) -> int:
+    """Return an index since which the answer of `served_release_of` has not changed."""
     return current.modify_index or max(topic_index(reader, it) for it in served_topics(current))
 
 
-def put_current(tx: Transaction, new: Current) -> None:
+def put_served_release(tx: Transaction, new: ServedRelease) -> None:
     """Store an application's row. The caller must have called `retain` for a new revision."""
-    old = CURRENT.get(tx, new.app)
+    old = SERVED_RELEASES.get(tx, new.app)
     if old and old.revision != new.revision:
         discard(tx, old.revision)
     if not old and (repository := REPOSITORIES.get(tx, new.repository)):
         # Invalidate any release of this repository that is being prepared, because that release
         # does not know about this application.
         REPOSITORIES.put(tx, replace(repository, modify_index=tx.index), repository.name)
-    CURRENT.put(tx, replace(new, modify_index=tx.index, time_ms=tx.now_ms), new.app)
+    SERVED_RELEASES.put(tx, replace(new, modify_index=tx.index, time_ms=tx.now_ms), new.app)
     tx.touch(_topic(new.app))
 
 
 def put_hold(tx: Transaction, app: str, hold_cause: str) -> None:
     """Hold the files of a known application, or end that with ""."""
-    if (row := CURRENT.get(tx, app)) is not None:
-        put_current(tx, replace(row, hold_cause=hold_cause))
+    if (row := SERVED_RELEASES.get(tx, app)) is not None:
+        put_served_release(tx, replace(row, hold_cause=hold_cause))
         touch_release(tx, row.number)
 
 
 def put_resumed_hold(tx: Transaction, app: str, guarded_by: str) -> None:
     """Hold the files of a known application until newer files are served, or end that with ""."""
-    if (row := CURRENT.get(tx, app)) is not None:
-        put_current(tx, replace(row, guarded_by=guarded_by))
+    if (row := SERVED_RELEASES.get(tx, app)) is not None:
+        put_served_release(tx, replace(row, guarded_by=guarded_by))
 
 
-def delete_current(tx: Transaction, app: str) -> None:
-    discard(tx, current_of(tx, app).revision)
-    CURRENT.delete(tx, app)
+def delete_served_release(tx: Transaction, app: str) -> None:
+    discard(tx, served_release_of(tx, app).revision)
+    SERVED_RELEASES.delete(tx, app)
     tx.touch(_topic(app))
 
 

@@ -15,12 +15,12 @@ from registry.appconfig.revisions.revision import Revision
 from registry.errors import PermissionDenied
 from registry.features.appconfig.tables.permissions import below_root, may_read_folder, prefix_of
 from registry.features.appconfig.tables.repositories import best_claim, get_repository
-from registry.features.appconfig.tables.served_releases import Current
+from registry.features.appconfig.tables.served_releases import ServedRelease
 from registry.storage.store import Reader
 
 
 def other_name_error(
-    permissions: Permissions, reader: Reader, current: Current, files: Iterable[File]
+    permissions: Permissions, reader: Reader, current: ServedRelease, files: Iterable[File]
 ) -> str | None:
     """Return an error if the token is denied one of these Spring files under its other name."""
     app = current.app
@@ -49,7 +49,7 @@ def other_name_error(
 
 
 def validate_other_names(
-    permissions: Permissions, reader: Reader, current: Current, revisions: Iterable[Revision]
+    permissions: Permissions, reader: Reader, current: ServedRelease, revisions: Iterable[Revision]
 ) -> None:
     """Raise `PermissionDenied` if the token is denied one of the files under another name."""
     if error := other_name_error(permissions, reader, current, _spring_files(revisions)):
@@ -57,7 +57,7 @@ def validate_other_names(
 
 
 def may_read_revisions(
-    permissions: Permissions, current: Current, revisions: Iterable[Revision], reader: Reader
+    permissions: Permissions, current: ServedRelease, revisions: Iterable[Revision], reader: Reader
 ) -> bool:
     """Whether the token may read all files of these revisions of an application."""
     files = _spring_files(revisions)

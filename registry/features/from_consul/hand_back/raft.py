@@ -130,8 +130,8 @@ def crc64(file: IO[bytes]) -> bytes:
     of the index ("The .xz File Format").
     """
     compressor = lzma.LZMACompressor(check=lzma.CHECK_CRC64, preset=0)
-    while piece := file.read(1 << 20):
-        compressor.compress(piece)
+    while chunk := file.read(1 << 20):
+        compressor.compress(chunk)
     end = compressor.flush()
     index_bytes = 4 * (int.from_bytes(end[-8:-4], "little") + 1)
     return end[: -12 - index_bytes][-8:][::-1]

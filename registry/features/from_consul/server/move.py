@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from registry.agent import identity
 from registry.agent.data_directory import prepare_data_directory
 from registry.agent.roles.server import open_store
-from registry.agent.snapshot_file import pieces
+from registry.agent.snapshot_file import chunks
 from registry.config.data_dir import MEMBERS_FILE, MOVED
 from registry.config.loader import LoadedConfig
 from registry.config.validation_report import KeyReport, KeyStatus
@@ -194,7 +194,7 @@ def _live_clients(dump: IO[bytes]) -> dict[str, str]:
     addresses = {}
     alive = set()
     servers = set()
-    for key, value in read_dump(pieces(dump)):
+    for key, value in read_dump(chunks(dump)):
         if key.startswith(NODES.prefix):
             node = NODES.decode(value)
             addresses[node.node] = node.address

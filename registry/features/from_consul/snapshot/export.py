@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import IO, Any, Final
 
-from registry.agent.snapshot_file import STATE_BYTES_MAX, pieces, spool, write_archive
+from registry.agent.snapshot_file import STATE_BYTES_MAX, chunks, spool, write_archive
 from registry.features.from_consul.snapshot import tables
 from registry.features.from_consul.snapshot.scratch import ScratchStore, scratch_store
 from registry.runtime.background import Throttle
@@ -28,7 +28,7 @@ def write_consul_archive(
         with dump:
             report = write_state(dump, state, target, throttle)
         state.seek(0)
-        converted = replace(dump, chunks=pieces(state), close=state.close)
+        converted = replace(dump, chunks=chunks(state), close=state.close)
         return write_archive(converted, servers, throttle, Report=report)
 
 

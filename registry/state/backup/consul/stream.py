@@ -17,7 +17,7 @@ RECORD_BYTES_MAX: Final = 2 * LARGEST.value_bytes
 RECORD_VALUES_MAX: Final = 1 << 17
 _ITEMS_MAX: Final = 1 << 13  # items in one list or map
 
-_PIECE_BYTES: Final = 64 << 10
+_CHUNK_BYTES: Final = 64 << 10
 
 
 class BadRecord(Corrupt):
@@ -33,7 +33,7 @@ class RecordStream:
         self._values_left = RECORD_VALUES_MAX
         self._unpacker = msgpack.Unpacker(
             self,
-            read_size=_PIECE_BYTES,
+            read_size=_CHUNK_BYTES,
             raw=True,
             max_buffer_size=RECORD_BYTES_MAX,
             max_array_len=_ITEMS_MAX,
@@ -71,9 +71,9 @@ class RecordStream:
         """Feed the unpacker from the file, and stop it if a record exceeds the size limit."""
         if self._bytes_left < 0:
             raise msgpack.BufferFull
-        piece = self._file.read(size)
-        self._bytes_left -= len(piece)
-        return piece
+        chunk = self._file.read(size)
+        self._bytes_left -= len(chunk)
+        return chunk
 
     def _counted[Collection: Sized](self, collection: Collection) -> Collection:
         self._values_left -= len(collection) + 1

@@ -10,7 +10,7 @@ import pytest
 from dotenv import dotenv_values
 
 from registry.appconfig.documents.parser import built_from
-from registry.appconfig.files.tree_builder import read_directory, wanted_paths
+from registry.appconfig.files.tree_builder import build_tree, wanted_paths
 from registry.errors import InvalidInput
 from support.inputs.directories import values
 from support.inputs.documents import file, written
@@ -26,7 +26,7 @@ ALIASES = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 9}]\n" f
 def release(files: dict[str, str | bytes]):
     sent = {path: it.encode() if isinstance(it, str) else it for path, it in files.items()}
     wanted = wanted_paths([*sent], sent.get("registry.yaml"))
-    return read_directory({path: sent[path] for path in wanted}, [*sent])
+    return build_tree({path: sent[path] for path in wanted}, [*sent])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "utf-32"])

@@ -5,12 +5,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.appconfig.rollout.commands import AdvanceRollout
 from registry.features.appconfig.rollout.fleet import health_of, instances_of_application
 from registry.features.appconfig.rollout.records import STARTING, Instance
-from registry.features.appconfig.rollout.storage import TRIALS
-from registry.features.appconfig.tables.served_releases import Current
+from registry.features.appconfig.rollout.storage import CANARIES
+from registry.features.appconfig.tables.served_releases import ServedRelease
 from registry.features.steering import storage
 from registry.features.steering.state import (
     Blocker,
@@ -238,9 +238,9 @@ def test_a_drain_is_no_failure(replica: Replica) -> None:
 
 def test_a_drained_instance_is_no_evidence(replica: Replica) -> None:
     def evidence() -> list[tuple[bool, int]]:
-        return [(each.is_ready, each.failures) for each in TRIALS.scan(replica.machine.reader)]
+        return [(each.is_ready, each.failures) for each in CANARIES.scan(replica.machine.reader)]
 
-    replica.apply(release_of({"web": {"a": 1}}, terms=Terms(steps=("1", "all"))))
+    replica.apply(release_of({"web": {"a": 1}}, strategy=RolloutStrategy(steps=("1", "all"))))
     taken = Instance(app="web", node="a1", id="web-a1", service="web")
     replica.apply(AdvanceRollout(app="web", number=1, step=0, phase=STARTING, taken=(taken,)))
     assert evidence() == [(True, 0)]
@@ -248,7 +248,7 @@ def test_a_drained_instance_is_no_evidence(replica: Replica) -> None:
     assert evidence() == [(False, 0)]
     replica.apply_all([Deregister(node="a1"), instance("a1")])
     assert evidence() == [(False, 0)]
-    instances = instances_of_application(replica.machine.reader, Current(app="web"))
+    instances = instances_of_application(replica.machine.reader, ServedRelease(app="web"))
     assert health_of(instances["a1", "web-a1"].checks) == "maintenance"
 
 

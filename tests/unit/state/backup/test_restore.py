@@ -14,7 +14,7 @@ from registry.runtime.background import in_background
 from registry.server.skipped_entries import log_failure
 from registry.state.backup.restore import (
     DropRestore,
-    StagePiece,
+    StageChunk,
     SwitchState,
     restore_progress,
 )
@@ -144,9 +144,9 @@ def test_an_index_that_is_too_high_is_refused(replica: Replica) -> None:
 
 def test_an_interrupted_restore_changes_nothing(replica: Replica) -> None:
     replica.apply(KvSet(key=b"a", value=b"1"))
-    first = replica.stage(replica.dump(), piece_bytes=50)
-    replica.apply(StagePiece(number=0, data=b"another"))
-    for command in (StagePiece(number=7, data=b"x"), first):
+    first = replica.stage(replica.dump(), chunk_bytes=50)
+    replica.apply(StageChunk(number=0, data=b"another"))
+    for command in (StageChunk(number=7, data=b"x"), first):
         result = replica.apply(command)
         assert isinstance(result, Refused)
         assert result.kind == "conflict"
@@ -164,7 +164,7 @@ def test_an_invalid_dump_is_refused_and_changes_nothing(replica: Replica) -> Non
 
 def test_an_abandoned_restore_is_dropped_unless_another_has_started(replica: Replica) -> None:
     replica.apply(KvSet(key=b"a"))
-    digest = replica.stage(replica.dump(), piece_bytes=50).digest
+    digest = replica.stage(replica.dump(), chunk_bytes=50).digest
     replica.apply(DropRestore(digest=b"of another"))
     assert restore_progress(replica.machine.reader) is not None
     replica.apply(DropRestore(digest=digest))
@@ -177,7 +177,7 @@ def test_entries_around_the_switch_are_applied_in_order() -> None:
     source = filled()
     replica = Replica()
     other = Replica()
-    switch = replica.stage(source.dump(), piece_bytes=500)
+    switch = replica.stage(source.dump(), chunk_bytes=500)
     commands = [KvSet(key=b"before"), switch, KvSet(key=b"after"), KvCas(key=b"after", index=0)]
     assert replica.apply_all(commands) == [True, None, True, False]
     assert replica.ask(KvGet(key=b"before")) is None
@@ -188,7 +188,7 @@ def test_entries_around_the_switch_are_applied_in_order() -> None:
 
 def test_a_prepared_switch_does_not_stage_again(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = filled()
-    switch = replica.stage(filled(70).dump(), piece_bytes=500)
+    switch = replica.stage(filled(70).dump(), chunk_bytes=500)
     entry = Entry(replica.index + 1, 1, EntryKind.COMMAND, encode_command(switch))
     assert replica.machine.first_slow_entry([*replica.log[-3:], entry]) == 3
     prepare = replica.machine.preparation(entry)
@@ -247,7 +247,7 @@ def test_a_restart_completes_the_switch_after_a_crash() -> None:
     source = filled()
     whole = Replica()
     whole.apply_all([KvSet(key=b"old"), KvSet(key=b"older")])
-    whole.apply(whole.stage(source.dump(), piece_bytes=500))
+    whole.apply(whole.stage(source.dump(), chunk_bytes=500))
     crashes = 0
     for writes in itertools.count():
         store = CrashingStore()
@@ -277,7 +277,7 @@ def test_all_storage_engines_have_the_same_bytes(seed: int, tmp_path: Path) -> N
     for _ in range(3):
         saved = whole.dump()
         whole.apply_all([KvSet(key=rng.randbytes(2), value=rng.randbytes(9)) for _ in range(20)])
-        whole.apply(whole.stage(saved, piece_bytes=rng.randrange(100, 3000)))
+        whole.apply(whole.stage(saved, chunk_bytes=rng.randrange(100, 3000)))
         whole.now_ms = START_MS + rng.randrange(10**6)
     engines: list[Callable[[], Store]] = [MemoryStore, lambda: RocksStore.open(tmp_path)]
     for engine in engines:

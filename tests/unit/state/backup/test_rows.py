@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.acl.state.auth_methods import AclAuthMethod, BindingRule
 from registry.features.acl.state.login import SetAuthMethod, SetBindingRule
 from registry.features.acl.state.policies import SetRole
@@ -17,7 +17,7 @@ from registry.features.appconfig.rollout.commands import AdvanceRollout
 from registry.features.appconfig.rollout.records import STARTING, Instance
 from registry.features.appconfig.store.branch_heads import RecordCommit
 from registry.features.appconfig.tables.commits import Commit
-from registry.features.kv.versions.commands import PIECE, SetVersioning, TidyVersions
+from registry.features.kv.versions.commands import CHUNK, SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry
@@ -115,7 +115,7 @@ def full() -> Replica:
         KvDelete(key=b"c"),
         KvSet(key=b"t/1"),
         KvDeleteTree(prefix=b"t/"),
-        *(KvSet(key=b"config/%d" % at) for at in range(2 * PIECE)),
+        *(KvSet(key=b"config/%d" % at) for at in range(2 * CHUNK)),
         KvDeleteTree(prefix=b"config/"),
         CreateQuery(
             query=PreparedQuery(
@@ -136,8 +136,8 @@ def full() -> Replica:
         release_of({"web": {"a": 1}}, repository="config"),
         RaiseLevel(to=FEATURE_LEVEL),
         RecordCommit(commit=Commit(repository="config", id="c0ffee", head=1)),
-        release_of({"web": {"a": 2}}, terms=Terms()),
-        release_of({"web": {"a": 3}}, terms=Terms()),
+        release_of({"web": {"a": 2}}, strategy=RolloutStrategy()),
+        release_of({"web": {"a": 3}}, strategy=RolloutStrategy()),
         AdvanceRollout(
             app="web",
             number=3,

@@ -1,12 +1,12 @@
 """The leader stores snapshots in the engine, and deletes the entries that they replace.
 
-    read the manifest ──> delete other pieces, trim below it ──> wait ──> store a snapshot if due
+    read the manifest ──> delete other chunks, trim below it ──> wait ──> store a snapshot if due
            ^                                                                       │
            └───────────────────────────────────────────────────────────────────────┘
 
 The engine also accepts `delete` and `trim` from a deposed leader, so these calls must be harmless
 however late they arrive. They rely only on a manifest that was read back, and never delete the
-pieces of later leaders.
+chunks of later leaders.
 """
 
 import asyncio
@@ -19,14 +19,14 @@ from registry.raft.external_log.core import ExternalLogCore
 from registry.raft.external_log.holder import LeaseHolder
 from registry.raft.shell.engine.connection import LogConnection
 from registry.raft.shell.engine.snapshots.items import (
+    CHUNKS,
     MANIFEST_KEY,
-    PIECES,
     Manifest,
     epoch_of,
     is_intact,
     is_usable,
     read_manifest,
-    write_pieces,
+    write_chunks,
 )
 from registry.raft.shell.parts import ShellParts
 from registry.raft.shell.reports import EngineHealth
@@ -146,10 +146,10 @@ class EngineCompaction:
         return True
 
     async def _tidy(self, stored: Manifest) -> None:
-        """Delete the pieces of other snapshots, and the entries that no server should need."""
+        """Delete the chunks of other snapshots, and the entries that no server should need."""
         if self._is_tidy:
             return
-        await self._delete_pieces_but(stored)
+        await self._delete_chunks_but(stored)
         settings = self._parts.settings
         tail = self._parts.log.index_keeping(settings.trailing_entries, settings.trailing_bytes)
         # Keep the entries that the slowest server lacks, but only back to the previous snapshot,
@@ -161,8 +161,8 @@ class EngineCompaction:
             await self._engine.trim(to)
         self._is_tidy = index == min(stored.meta.index, tail)
 
-    async def _delete_pieces_but(self, kept: Manifest | None) -> None:
-        keys = await self._engine.versions(PIECES)
+    async def _delete_chunks_but(self, kept: Manifest | None) -> None:
+        keys = await self._engine.versions(CHUNKS)
         for key in sorted(set(keys).difference(kept.keys if kept else ())):
             if epoch_of(key) <= self._epoch:
                 await self._engine.delete(key)
@@ -190,13 +190,13 @@ class EngineCompaction:
         engine = self._engine
         parts = self._parts
         former = await engine.get(MANIFEST_KEY)
-        # Failed attempts leave pieces, which must not fill the engine.
-        await self._delete_pieces_but(await read_manifest(engine))
+        # Failed attempts leave chunks, which must not fill the engine.
+        await self._delete_chunks_but(await read_manifest(engine))
         if self._core.is_sealed:
             return False
         with timed(parts.recorder, "raft.snapshot.takeSnapshot"):
             cluster_id = self._core.config.cluster_id
-            manifest = await write_pieces(engine, parts, cluster_id, self._epoch)
+            manifest = await write_chunks(engine, parts, cluster_id, self._epoch)
         if manifest is None:
             return False
         if not await self._is_sound(manifest):
@@ -209,7 +209,7 @@ class EngineCompaction:
     async def _publish(self, manifest: Manifest, version: int) -> None:
         """Write the manifest, retrying until the engine answers.
 
-        If we gave up and deleted the pieces, an unanswered attempt could still publish a manifest
+        If we gave up and deleted the chunks, an unanswered attempt could still publish a manifest
         that points to them.
         """
         while True:

@@ -3,7 +3,7 @@
     snapshot                  the manifest: names the one snapshot that counts
     pieces/<epoch>/<id>/<n>   the bytes of `Machine.dump`, cut up and compressed
 
-The pieces are written first and the manifest last, so the engine has a complete snapshot at every
+The chunks are written first and the manifest last, so the engine has a complete snapshot at every
 moment. `compaction` decides when. All calls raise `EngineUnavailable`.
 """
 
@@ -24,11 +24,11 @@ from registry.raft.shell.snapshots import IncomingSnapshot
 from registry.runtime.compression import LEVEL, fast_zlib
 
 MANIFEST_KEY = "snapshot"
-PIECES = "pieces/"
+CHUNKS = "pieces/"
 
-#: A snapshot is stored in pieces of this size, before compression. They are small because appends
-#: wait while the engine syncs a piece.
-_PIECE_BYTES = 512 << 10
+#: A snapshot is stored in chunks of this size, before compression. They are small because appends
+#: wait while the engine syncs a chunk.
+_CHUNK_BYTES = 512 << 10
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,7 +37,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: str
     meta: SnapshotMeta
     epoch: int  # the lease epoch of the leader that wrote the snapshot
-    pieces: int
+    chunks: int = msgspec.field(name="pieces")
 
     @property
     def position(self) -> int:
@@ -46,15 +46,15 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def keys(self) -> list[str]:
-        return [_piece_key(self.epoch, self.meta, number) for number in range(self.pieces)]
+        return [_chunk_key(self.epoch, self.meta, number) for number in range(self.chunks)]
 
 
-def _piece_key(epoch: int, meta: SnapshotMeta, number: int) -> str:
-    return f"{PIECES}{epoch}/{meta.id}/{number}"
+def _chunk_key(epoch: int, meta: SnapshotMeta, number: int) -> str:
+    return f"{CHUNKS}{epoch}/{meta.id}/{number}"
 
 
-def epoch_of(piece_key: str) -> int:
-    return int(piece_key.split("/")[1])
+def epoch_of(chunk_key: str) -> int:
+    return int(chunk_key.split("/")[1])
 
 
 async def read_manifest(engine: LogConnection) -> Manifest | None:
@@ -69,22 +69,22 @@ async def read_manifest(engine: LogConnection) -> Manifest | None:
 async def is_usable(engine: LogConnection, manifest: Manifest) -> bool:
     """Whether the engine has the whole snapshot, and the log from the snapshot's last entry on.
 
-    A failover may lose pieces, or bring back an old manifest whose later entries are trimmed.
+    A failover may lose chunks, or bring back an old manifest whose later entries are trimmed.
     """
     try:
         found = await engine.read(manifest.position)
     except LogTrimmed:
         return False
-    keys = await engine.versions(PIECES)
+    keys = await engine.versions(CHUNKS)
     return bool(found) and all(key in keys for key in manifest.keys)
 
 
 async def is_intact(engine: LogConnection, parts: ShellParts, manifest: Manifest) -> bool:
-    """Read all pieces of the snapshot, and return whether they match its checksum."""
+    """Read all chunks of the snapshot, and return whether they match its checksum."""
     digest = hashlib.sha256()
 
-    def add(piece: bytes) -> None:
-        digest.update(_decompressed(piece))
+    def add(chunk: bytes) -> None:
+        digest.update(_decompressed(chunk))
 
     for key in manifest.keys:
         if (item := await engine.get(key)) is None:
@@ -96,14 +96,14 @@ async def is_intact(engine: LogConnection, parts: ShellParts, manifest: Manifest
     return digest.hexdigest() == manifest.meta.checksum
 
 
-def _decompressed(piece: bytes) -> bytes:
-    return zlib.decompressobj().decompress(piece, _PIECE_BYTES)
+def _decompressed(chunk: bytes) -> bytes:
+    return zlib.decompressobj().decompress(chunk, _CHUNK_BYTES)
 
 
-async def write_pieces(
+async def write_chunks(
     engine: LogConnection, parts: ShellParts, cluster_id: str, epoch: int
 ) -> Manifest | None:
-    """Write the applied state in pieces, and return its manifest; None if we lost the lease."""
+    """Write the applied state in chunks, and return its manifest; None if we lost the lease."""
     meta = applied_meta(parts)
     view = parts.store.snapshot()
     digest = hashlib.sha256()
@@ -112,30 +112,30 @@ async def write_pieces(
 
     def compressed() -> Iterator[bytes]:
         nonlocal size
-        for piece in _cut(parts.machine.dump(view)):
-            digest.update(piece)
-            size += len(piece)
-            yield fast_zlib.compress(piece, LEVEL)
+        for chunk in _cut(parts.machine.dump(view)):
+            digest.update(chunk)
+            size += len(chunk)
+            yield fast_zlib.compress(chunk, LEVEL)
 
-    pieces = throttled(compressed(), lambda: False)
+    chunks = throttled(compressed(), lambda: False)
     try:
-        while piece := await _in_thread(parts, next, pieces, b""):
-            if not await engine.put(_piece_key(epoch, meta, count), piece, epoch=epoch):
+        while chunk := await _in_thread(parts, next, chunks, b""):
+            if not await engine.put(_chunk_key(epoch, meta, count), chunk, epoch=epoch):
                 return None
             count += 1
     finally:
         parts.executor.submit(view.close)  # close in the thread that may still be reading it
     meta = msgspec.structs.replace(meta, size=size, checksum=digest.hexdigest())
-    return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, pieces=count)
+    return Manifest(cluster_id=cluster_id, meta=meta, epoch=epoch, chunks=count)
 
 
 def _cut(chunks: Iterable[bytes]) -> Iterator[bytes]:
     rest = bytearray()
     for chunk in chunks:
         rest += chunk
-        while len(rest) > _PIECE_BYTES:
-            yield bytes(rest[:_PIECE_BYTES])
-            del rest[:_PIECE_BYTES]
+        while len(rest) > _CHUNK_BYTES:
+            yield bytes(rest[:_CHUNK_BYTES])
+            del rest[:_CHUNK_BYTES]
     yield bytes(rest)
 
 
@@ -153,16 +153,16 @@ async def download(engine: LogConnection, parts: ShellParts, manifest: Manifest)
     incoming = await _in_thread(parts, parts.snapshots.receive, manifest.meta)
     try:
         for key in manifest.keys:
-            await _in_thread(parts, _write_piece, incoming, await get(key))
+            await _in_thread(parts, _write_chunk, incoming, await get(key))
     except BaseException:
         parts.executor.submit(incoming.abort)
         raise
     await _in_thread(parts, incoming.finish)
 
 
-def _write_piece(incoming: IncomingSnapshot, piece: bytes) -> None:
+def _write_chunk(incoming: IncomingSnapshot, chunk: bytes) -> None:
     try:
-        incoming.write(_decompressed(piece))
+        incoming.write(_decompressed(chunk))
     except zlib.error as error:
         raise Corrupt(f"snapshot {incoming.meta.id} is damaged: {error}") from error
 

@@ -14,14 +14,14 @@ import pytest
 from msgspec.structs import replace
 
 from registry.appconfig.documents import configuration
-from registry.appconfig.files.tree_builder import read_directory
-from registry.appconfig.revisions.comparison import Case, Merger, compare, readers_with
+from registry.appconfig.files.tree_builder import build_tree
+from registry.appconfig.revisions.comparison import Merger, RevisionPair, compare, readers_with
 from registry.appconfig.revisions.needless_overrides import without_contained
 from registry.appconfig.revisions.revision import Override, Revision
 from registry.features.appconfig.plan import leader_step, log_entry
 from registry.features.appconfig.store import application_queries as listing
 from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease, Prepared
-from registry.features.appconfig.store.chunks import PIECES, StorePiece, has_pieces
+from registry.features.appconfig.store.chunks import CHUNKS, StoreChunk, has_chunks
 from registry.features.appconfig.tables import objects
 from registry.features.appconfig.tables.objects import Stored
 from registry.features.appconfig.tables.repositories import REPOSITORIES
@@ -39,12 +39,12 @@ def merges(monkeypatch: pytest.MonkeyPatch) -> Mock:
     return counted
 
 
-def case_of(files: dict[str, str], *overrides: Override) -> Case:
+def case_of(files: dict[str, str], *overrides: Override) -> RevisionPair:
     """The files of `web`, before and after they get the overrides."""
-    found = read_directory({path: text.encode() for path, text in files.items()}, sorted(files), {})
+    found = build_tree({path: text.encode() for path, text in files.items()}, sorted(files), {})
     content = found.tree.content_of("web")
     stored = {digest: zlib.compress(data) for digest, data in found.documents.items()}
-    return Case("web", Revision(content), Revision(content, overrides), stored)
+    return RevisionPair("web", Revision(content), Revision(content, overrides), stored)
 
 
 @pytest.mark.parametrize("profile", ["", "prod"])
@@ -143,7 +143,7 @@ async def test_the_parsed_form_of_files_does_not_count_as_new_content(vault) -> 
 @pytest.fixture
 def small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_entry, "_PREPARED_BYTES_MAX", 20_000)
-    monkeypatch.setattr(log_entry, "_PIECE_BYTES", 4000)
+    monkeypatch.setattr(log_entry, "_CHUNK_BYTES", 4000)
 
 
 @pytest.mark.parametrize(("level", "status"), [(6, 400), (7, 200)])
@@ -157,7 +157,7 @@ async def test_a_plan_refuses_what_would_not_fit(small_entries, level: int, stat
                 assert await agent.status(line, body={"Files": applications(20)}) == status
 
 
-async def test_large_releases_at_the_same_time_do_not_replace_their_pieces(
+async def test_large_releases_at_the_same_time_do_not_replace_their_chunks(
     small_entries, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leader_step, "_ATTEMPTS", range(1))
@@ -171,82 +171,82 @@ async def test_large_releases_at_the_same_time_do_not_replace_their_pieces(
         assert {app: (await read(agent, app))["a"] for app in values} == values
 
 
-def test_pieces_have_no_effect_but_on_their_own_release(small_entries) -> None:
+def test_chunks_have_no_effect_but_on_their_own_release(small_entries) -> None:
     whole = Prepared(objects={"unused": Stored(noise(0, 30_000).encode())})
-    prepared, pieces = log_entry.packed(whole, 7, {})
-    commands = [StorePiece(number=at, data=each) for at, each in enumerate(pieces)]
+    prepared, chunks = log_entry.packed(whole, 7, {})
+    commands = [StoreChunk(number=at, data=each) for at, each in enumerate(chunks)]
     replica = Replica()
-    replica.apply_all([RaiseLevel(to=7), *commands, StorePiece(number=15, data=b"of another")])
+    replica.apply_all([RaiseLevel(to=7), *commands, StoreChunk(number=15, data=b"of another")])
 
     def stored() -> int:
-        return len(list(PIECES.scan(replica.machine.reader)))
+        return len(list(CHUNKS.scan(replica.machine.reader)))
 
     assert replica.apply(ApplyRelease(prepared=prepared)) == MOVED
     replica.apply_all(commands[:-1])  # as when the leader fails
     assert replica.apply(ApplyRelease(prepared=prepared)) == MOVED
     small = ApplyRelease(prepared=Prepared())
-    assert (replica.apply(small).number, stored()) == (1, len(pieces) - 1)
+    assert (replica.apply(small).number, stored()) == (1, len(chunks) - 1)
     replica.apply_all(commands)
     assert (replica.apply(ApplyRelease(prepared=prepared)).number, stored()) == (2, 0)
 
 
-def has_piece(dump: Iterable[bytes]) -> bool:
-    return any(key.startswith(PIECES.prefix) for key, _ in read_dump(dump))
+def has_chunk(dump: Iterable[bytes]) -> bool:
+    return any(key.startswith(CHUNKS.prefix) for key, _ in read_dump(dump))
 
 
-async def test_a_snapshot_between_two_pieces_has_none(small_entries, monkeypatch) -> None:
+async def test_a_snapshot_between_two_chunks_has_none(small_entries, monkeypatch) -> None:
     archives = []
-    store = log_entry.PieceSender._store
+    store = log_entry.ChunkSender._store
 
-    async def store_and_save(sender: log_entry.PieceSender, number: int, data: bytes) -> None:
+    async def store_and_save(sender: log_entry.ChunkSender, number: int, data: bytes) -> None:
         if number == 1:
             archives.extend(
                 [(await agent.send(f"GET snapshot{q}")).content for q in ("", "?stale")]
             )
         await store(sender, number, data)
 
-    monkeypatch.setattr(log_entry.PieceSender, "_store", store_and_save)
+    monkeypatch.setattr(log_entry.ChunkSender, "_store", store_and_save)
     async with guarded_agent() as agent:
         await agent.ok("PUT kv/kept", body="1")
         await agent.ok(APPLY, body={"Files": {"a/default.yaml": f"a: {noise(0, 30_000)}"}})
         assert len(archives) == 2
         for archive in archives:
             with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-                assert not has_piece([files.extractfile("state.bin").read()])
+                assert not has_chunk([files.extractfile("state.bin").read()])
         restored = await agent.http.put("/v1/snapshot", content=archives[0], headers=AS_ROOT)
         assert restored.status_code == 200
         assert await agent.status("GET kv/kept") == 200
 
 
-def test_a_snapshot_of_raft_keeps_the_pieces() -> None:
+def test_a_snapshot_of_raft_keeps_the_chunks() -> None:
     replica = Replica()
-    replica.apply_all([RaiseLevel(to=7), StorePiece(number=0, data=b"piece")])
+    replica.apply_all([RaiseLevel(to=7), StoreChunk(number=0, data=b"piece")])
     with closing(replica.machine.snapshot()) as view:
-        assert has_piece(replica.machine.dump(view))
+        assert has_chunk(replica.machine.dump(view))
 
 
 @pytest.mark.parametrize("of_former_leader", [False, True])
-async def test_the_leader_deletes_the_pieces_of_a_failed_release(of_former_leader: bool) -> None:
+async def test_the_leader_deletes_the_chunks_of_a_failed_release(of_former_leader: bool) -> None:
     replica, deleted = Replica(), asyncio.Event()
     replica.apply(RaiseLevel(to=7))
 
-    async def propose(command: StorePiece) -> None:
+    async def propose(command: StoreChunk) -> None:
         replica.apply(command)
         if not command.data:
             deleted.set()
 
-    sender = log_entry.PieceSender(propose)
+    sender = log_entry.ChunkSender(propose)
     with suppress(OSError):
-        async with (log_entry.PieceSender(propose) if of_former_leader else sender).sent(
+        async with (log_entry.ChunkSender(propose) if of_former_leader else sender).sent(
             [b"a", b"b"]
         ):
             raise OSError
-    assert has_pieces(replica.machine.reader)
+    assert has_chunks(replica.machine.reader)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(sender.delete_leftovers(replica.machine.reader))
         await deleted.wait()
         task.cancel()
-    assert not has_pieces(replica.machine.reader)
+    assert not has_chunks(replica.machine.reader)
 
 
 async def test_overrides_stay_within_what_level_6_accepts_until_the_finish() -> None:

@@ -339,8 +339,8 @@ async def test_files_wait_for_a_harmed_instance(team: Team, is_resumed: bool) ->
 async def test_files_wait_for_a_harmed_instance_that_has_left(team: Team, ending: str) -> None:
     agent = team.agent
     await follow(agent, "web", "n2")
-    terms = {"Rollout": {"Grace": "1ms", "Steps": ["id:n1/web", "all"]}}
-    await team.end(await team.begin(files(2) | terms), "failed")
+    strategy = {"Rollout": {"Grace": "1ms", "Steps": ["id:n1/web", "all"]}}
+    await team.end(await team.begin(files(2) | strategy), "failed")
     await agent.until("release/rollout/web", lambda it: not it["Phase"])
     await agent.ok("PUT catalog/deregister", body={"Node": "n1"})
     for other in (1, 2):

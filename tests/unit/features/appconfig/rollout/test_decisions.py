@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS, Terms
+from registry.appconfig.files.rollout_strategy import DEFAULT_STRATEGY, RolloutStrategy
 from registry.features.appconfig.rollout.check_confirmations import ConfirmChecks
 from registry.features.appconfig.rollout.commands import (
     ApproveRelease,
@@ -21,7 +21,7 @@ from registry.features.appconfig.rollout.leader_task import next_command
 from registry.features.appconfig.rollout.records import Rollout
 from registry.features.appconfig.rollout.schemas import instance_object
 from registry.features.appconfig.rollout.step_plan import with_first_state
-from registry.features.appconfig.rollout.storage import attended_rollout, last_rollout, trials_of
+from registry.features.appconfig.rollout.storage import attended_rollout, canaries_of, last_rollout
 from registry.features.appconfig.serve.sources_query import ReadSources
 from registry.features.appconfig.store.apply_release import ApplyRelease, Prepared
 from registry.state.catalog.commands import Deregister, Register
@@ -74,7 +74,7 @@ class WebFleet:
 
     def release(self, state: State | None = None, **fields: Any) -> None:
         self._values += 1
-        command = release_of({"web": {"a": self._values}}, terms=Terms())
+        command = release_of({"web": {"a": self._values}}, strategy=RolloutStrategy())
         assert command.prepared is not None
         rollout = replace(command.prepared.rollouts[0], salt=str(self._values), **fields)
         rollout = replace(rollout, state=state) if state else with_first_state(self.reader, rollout)
@@ -102,10 +102,10 @@ class WebFleet:
                 self.replica.apply(report)
 
     def _confirm(self) -> None:
-        for trial in trials_of(self.reader, "web"):
-            if trial.asked_index and trial.is_serving and self.has_heartbeats:
-                name = trial.instance.id
-                asked = ((name, trial.asked_index),)
+        for canary in canaries_of(self.reader, "web"):
+            if canary.asked_index and canary.is_serving and self.has_heartbeats:
+                name = canary.instance.id
+                asked = ((name, canary.asked_index),)
                 self.replica.apply(ConfirmChecks(node=name, service="web", instances=asked))
 
     def run(self, duration_s: int) -> State:
@@ -292,7 +292,7 @@ def test_a_later_release_begins_on_the_instance_with_a_new_warning(warned: str) 
 @pytest.mark.parametrize("status", [CRITICAL, WARNING])
 def test_a_step_waits_for_instances_that_restart(status: str) -> None:
     site = WebFleet(8, is_fetch=True)
-    site.release(terms=Terms(steps=("all",)).over(DEFAULT_TERMS))
+    site.release(strategy=RolloutStrategy(steps=("all",)).over(DEFAULT_STRATEGY))
     site.set_all(first := site.holders(), status)
     site.run(15)
     assert site.holders() == first
@@ -365,7 +365,7 @@ def test_workers_that_exit_on_a_release_leave_one_running(
     count: int, steps: tuple[str, ...]
 ) -> None:
     site = WebFleet(count, is_fetch=True)
-    site.release(terms=Terms(steps=steps).over(DEFAULT_TERMS))
+    site.release(strategy=RolloutStrategy(steps=steps).over(DEFAULT_STRATEGY))
     while site.run(5) is State.RUNNING:
         site.remove(*site.holders())
     assert (site.rollout.state, len(site.holders(1))) == (State.UNCONFIRMED, 1)
@@ -374,7 +374,7 @@ def test_workers_that_exit_on_a_release_leave_one_running(
 
 def test_the_last_instance_does_not_replace_one_of_two_canaries() -> None:
     site = WebFleet(3)
-    site.release(terms=Terms(steps=("2", "all")).over(DEFAULT_TERMS))
+    site.release(strategy=RolloutStrategy(steps=("2", "all")).over(DEFAULT_STRATEGY))
     site.remove(site.holders()[0])
     site.run(60)
     assert len(site.holders(1)) == 1
@@ -415,7 +415,7 @@ def test_programs_that_exit_and_return_under_new_ids_end_the_rollout() -> None:
 
 def test_programs_that_register_and_exit_in_turns_end_the_rollout() -> None:
     site = WebFleet(16, is_fetch=True)
-    site.release(terms=Terms(steps=("4", "all")).over(DEFAULT_TERMS))
+    site.release(strategy=RolloutStrategy(steps=("4", "all")).over(DEFAULT_STRATEGY))
     site.remove(*(exited := site.holders()))
     for name in exited * 15:
         site.set(name, CRITICAL)
@@ -537,10 +537,10 @@ def restarts_together(site: WebFleet, number: int) -> list[int]:
         site.run(5)
         assert len(site.holders(number)) == len(site.health) - len(restarted)
         site.set_all(batch, PASSING)
-        for trial in trials_of(site.reader, "web"):
-            asked = ((trial.instance.id, trial.asked_index),)
+        for canary in canaries_of(site.reader, "web"):
+            asked = ((canary.instance.id, canary.asked_index),)
             site.replica.apply(
-                ConfirmChecks(node=trial.instance.id, service="web", instances=asked)
+                ConfirmChecks(node=canary.instance.id, service="web", instances=asked)
             )
     return batches
 
@@ -609,7 +609,7 @@ def test_the_work_of_a_release_grows_in_line_with_its_rollouts() -> None:
         """To begin a rollout for each application, and to replace them all."""
         replica = newest_replica()
         values = {f"app{number}": {"a": 1} for number in range(count)}
-        commands = [release_of(values, terms=Terms())] * 2
+        commands = [release_of(values, strategy=RolloutStrategy())] * 2
         began_s = time.process_time()
         replica.apply_all(commands)
         return time.process_time() - began_s
@@ -624,7 +624,7 @@ def test_the_work_for_a_failing_instance_does_not_grow_with_the_fleet() -> None:
         site.release()  # from now on, no instance reports
         site.set_all(names := [f"i{number}" for number in range(count)], PASSING)
         site.release()
-        assert len(trials_of(site.reader, "web")) == count
+        assert len(canaries_of(site.reader, "web")) == count
         with cProfile.Profile() as profile:
             site.set_all(names[:100], CRITICAL)
         return sum(entry.callcount for entry in profile.getstats())
@@ -640,8 +640,8 @@ def test_a_restart_is_known_by_the_id_of_its_check(name: str, is_restart: bool) 
     for status in (CRITICAL, PASSING):
         check = Check(check_id=check_id, name=name, service_id="i0", status=status)
         site.replica.apply(Register(node="i0", address="10.0.0.1", checks=(check,)))
-    (trial,) = trials_of(site.reader, "web")
-    assert bool(instance_object(trial).problem) != is_restart
+    (canary,) = canaries_of(site.reader, "web")
+    assert bool(instance_object(canary).problem) != is_restart
 
 
 @pytest.mark.parametrize(

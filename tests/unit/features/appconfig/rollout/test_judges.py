@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from registry.appconfig.files.rollout_strategy import DEFAULT_TERMS
+from registry.appconfig.files.rollout_strategy import DEFAULT_STRATEGY
 from registry.errors import Unavailable
 from registry.features.appconfig.rollout.decisions import Advance, Judgement, Stopwatch, decide
 from registry.features.appconfig.rollout.judges import Answers, Question
@@ -137,10 +137,10 @@ def test_a_pass_needs_each_judge_this_step_and_the_end_of_its_bake() -> None:
 
 
 def test_a_judge_that_waits_beyond_the_timeout_holds_the_rollout() -> None:
-    terms = DEFAULT_TERMS
+    strategy = DEFAULT_STRATEGY
     watch = Stopwatch()
-    rollout = Rollout(app="web", terms=terms, phase=BAKING)
-    limit_ms = terms.bake_ms + terms.timeout_ms
+    rollout = Rollout(app="web", strategy=strategy, phase=BAKING)
+    limit_ms = strategy.bake_ms + strategy.timeout_ms
     waits = Judgement("wait", "no data")
     due = [decide(rollout, [], [], waits, watch, at_ms) for at_ms in (0, limit_ms - 1, limit_ms)]
     assert due == [None, None, Advance(0, BAKING, wait_reason="no data")]

@@ -82,12 +82,12 @@ async def follow(agent: Guarded, parameters: str) -> httpx.Response:
 
 
 async def canary(agent: Guarded, instance: str, pool: int = 2) -> None:
-    terms = {
+    strategy = {
         "Steps": [f"id:{instance}", "all"],
         "Bake": "1h",
         "Timeout": "1h",
     }
-    made = await release(agent, files(pool), Rollout=terms)
+    made = await release(agent, files(pool), Rollout=strategy)
     await agent.until(f"release/rollout/web?release={made['Number']}", lambda it: it["Taken"])
 
 

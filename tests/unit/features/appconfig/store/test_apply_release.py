@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.appconfig.rollout.commands import OVERTAKEN, AdvanceRollout, EndRollout
 from registry.features.appconfig.rollout.records import BAKING, RETURNING, STARTING, Instance
 from registry.features.appconfig.rollout.storage import (
@@ -229,7 +229,7 @@ def test_aborted_rollouts_do_not_push_out_the_last_good_release(
     replica.apply(Register(node="n", address="10.0.0.1", service=Service(id="w1", name="web")))
     release(replica, web={"a": 1})
     for number in range(2, 7):
-        replica.apply(release_of({"web": {"a": number}}, terms=Terms()))
+        replica.apply(release_of({"web": {"a": number}}, strategy=RolloutStrategy()))
         replica.apply(EndRollout(app="web", number=number, state=State.FAILED))
     assert [each.release.number for each in replica.ask(ListReleases())] == [6, 5, 1]
 
@@ -244,7 +244,7 @@ def returning_replica() -> Replica:
         service = Service(id=each.id, name="web")
         replica.apply(Register(node="n", address="10.0.0.1", service=service))
     release(replica, web={"a": 1})
-    replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
+    replica.apply(release_of({"web": {"a": 2}}, strategy=RolloutStrategy()))
     replica.apply(AdvanceRollout(app="web", number=2, step=0, phase=BAKING, taken=tuple(canaries)))
     assert replica.apply(EndRollout(app="web", number=2, state=State.FAILED)) is None
     assert get_rollout(replica.machine.reader, "web", 2).phase == RETURNING
@@ -322,7 +322,7 @@ def test_a_restored_rollout_is_served_to_nobody() -> None:
     read = ReadSources(app="web")
     status = ReleaseStatus(app="web")
     release(replica, web={"a": 1})
-    replica.apply(release_of({"web": {"a": 2}}, terms=Terms()))
+    replica.apply(release_of({"web": {"a": 2}}, strategy=RolloutStrategy()))
     replica.apply(AdvanceRollout(app="web", number=2, step=2, phase=BAKING))
     replica.apply(Register(node="n", address="192.0.2.1", service=Service(id="web", name="web")))
     assert values_of(replica.ask(read)) == {"a": 2}

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
 from registry.api_objects.rollouts import State
-from registry.appconfig.files.rollout_strategy import Terms
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.features.appconfig.rollout.commands import EndRollout
 from registry.features.appconfig.rollout.lifecycle import Continuation
 from registry.features.appconfig.rollout.queries import GetRollout
@@ -23,7 +23,7 @@ FAIL = EndRollout(app="web", number=2, state=State.FAILED)
 def second_release(state: State) -> Transaction:
     replica = newest_replica()
     replica.apply(release_of({"web": {"a": 1}}))
-    replica.apply(release_of({"web": {"a": 2}}, terms=Terms(), state=state))
+    replica.apply(release_of({"web": {"a": 2}}, strategy=RolloutStrategy(), state=state))
     replica.apply(release_of({"db": {}}))  # so that the number 2 is not used again
     return Transaction(replica.machine.reader, replica.index + 1, replica.now_ms)
 
