@@ -37,12 +37,13 @@ from registry.features.appconfig.tables.reports import (
     REPORTS,
     Report,
     reported_applications,
+    reporter_health_topic,
     reports_topic,
 )
 from registry.features.appconfig.tables.repositories import head_topic
 from registry.features.appconfig.tables.served_releases import (
     ServedRelease,
-    member_services,
+    named_services,
     revision_of,
     served_release_of,
     served_topics,
@@ -122,7 +123,8 @@ class ReleaseStatus(Query[Status], tag="config-status", frozen=True, kw_only=Tru
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         current = served_release_of(reader, self.app)
         served = *served_topics(current), head_topic(current.repository), pins_topic(self.app)
-        health = map(service_topic, sorted(member_services(reader, current)))
+        named = map(service_topic, sorted(named_services(reader, current)))
+        health = *named, reporter_health_topic(self.app)
         return (reports_topic(self.app), rollout_topic(self.app), *health, *served)
 
 

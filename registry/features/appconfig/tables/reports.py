@@ -20,7 +20,7 @@ from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic, table_topic
 from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
-from registry.values.catalog import Service
+from registry.values.catalog import Check, Service
 from registry.values.fields.bounds import Bound
 from registry.values.fields.levels import Since
 
@@ -107,6 +107,14 @@ def reports_topic(app: str) -> Topic:
     return ("config-reports", app)
 
 
+def reporter_health_topic(app: str) -> Topic:
+    """Touched, from `ANY_SERVICE_LEVEL`, when a check of an instance with a report changes.
+
+    A read that waited for the topics of their services would have to scan all reports on the loop.
+    """
+    return ("config-reporter-health", app)
+
+
 def has_reports(reader: Reader, app: str) -> bool:
     return next(rows_under(reader, REPORTS.key(app), limit=1), None) is not None
 
@@ -137,6 +145,7 @@ def reported_applications(reader: Reader) -> Iterator[str]:
 @CatalogListener
 def after_command(tx: Transaction) -> None:
     """Remove the reports of instances that are gone, or that belong to another service now."""
+    _touch_reporters(tx)
     for old, new in tx.catalog_changes:
         if type(old) is Service and (new is None or new.name != old.name):
             key = fold(old.node), fold(old.id)
@@ -146,3 +155,15 @@ def after_command(tx: Transaction) -> None:
                     REPORTS.delete(tx, app, *key)
                     tx.touch(reports_topic(app))
                     touch_applications(tx, app)
+
+
+def _touch_reporters(tx: Transaction) -> None:
+    checks = (record for change in tx.catalog_changes for record in change if type(record) is Check)
+    for node, instance in dict.fromkeys((check.node, check.service_id) for check in checks):
+        if instance:
+            reporters = [reporter_at(tx, node, instance)]
+        else:  # a check of a node counts for all its instances
+            reporters = list(REPORTERS.scan(tx, fold(node)))
+        apps = sorted({app for reporter in reporters for app in reporter.applications})
+        if apps and state_level(tx) >= ANY_SERVICE_LEVEL:
+            tx.touch(*map(reporter_health_topic, apps))

@@ -61,6 +61,23 @@ async def test_only_the_instances_that_report_belong_to_the_application(agent):
     assert sum(each["Count"] for each in planned["Steps"]) == 1
 
 
+@pytest.mark.parametrize("owner", ["mailer", ""], ids=["its own", "its node's"])
+async def test_a_check_of_a_worker_ends_a_blocking_read_of_the_status(agent, owner):
+    async def index():
+        return (await agent.send("GET release/status/web")).headers["X-Consul-Index"]
+
+    await apply(agent, FILES)
+    await report(agent, "mailer")
+    await agent.register("n2", "mailer")
+    indexes = [await index()]
+    for node in "n2", "n1":  # only the worker on n1 has reported
+        check = {"Name": "disk", "ServiceID": owner, "Status": "critical"}
+        body = {"Node": node, "SkipNodeUpdate": True, "Check": check}
+        await agent.ok("PUT catalog/register", body=body)
+        indexes.append(await index())
+    assert indexes[0] == indexes[1] != indexes[2]
+
+
 async def test_a_worker_on_another_node_need_not_name_it(agent):
     await apply(agent, FILES)
     await report(agent, "mailer", Node=None)
