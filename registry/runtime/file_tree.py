@@ -17,7 +17,7 @@ from registry.errors import FilesError
 
 #: The most bytes and files that a release can have.
 BYTES_MAX: Final = 8 << 20
-_PATHS_MAX: Final = 10_000
+PATHS_MAX: Final = 10_000
 #: The size limit of `read_all`. It is higher because that also reads files that are not released.
 _ALL_BYTES_MAX: Final = 64 << 20
 #: The most names to visit, in folders and in links. Links can multiply them enormously.
@@ -109,7 +109,7 @@ class FileTree(ABC):
     def validate_count(self) -> None:
         """Raise `FilesError` if `scan` has found no files, or over 10,000."""
         if self._has_too_many_files():
-            raise FilesError(f"{self._name} has over {_PATHS_MAX} files: name a smaller folder")
+            raise FilesError(f"{self._name} has over {PATHS_MAX} files: name a smaller folder")
         if not (self.files or self.unreadable):
             raise FilesError(
                 f"{self._name} has no files: name the directory with the configuration"
@@ -143,7 +143,7 @@ class FileTree(ABC):
         return files, unreadable
 
     def _has_too_many_files(self) -> bool:
-        return len(self.files) + len(self.unreadable) > _PATHS_MAX
+        return len(self.files) + len(self.unreadable) > PATHS_MAX
 
     def _walk(self, prefix: str, folders: tuple[TreePath, ...]) -> None:
         """Add the files of the last of `folders`, whose path in the release is `prefix`."""

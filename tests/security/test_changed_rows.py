@@ -9,7 +9,7 @@ import pytest
 
 from registry.acl.permissions import Permissions
 from registry.errors import Rejected
-from registry.features.appconfig.plan.draft_files import Attempt
+from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.rollout.commands import ApproveRelease, PauseRollout
 from registry.features.appconfig.store.apply_release import ApplyRelease
 from registry.features.appconfig.tables.served_releases import revision_of, served_release_of

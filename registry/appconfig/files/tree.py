@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from registry.appconfig.files.paths import Place, stem_of
 from registry.appconfig.files.profile_conditions import ALWAYS, Condition, joined_groups
-from registry.appconfig.files.profile_selection import DEFAULT, Content, File, Layer
+from registry.appconfig.files.profile_selection import DEFAULT, Content, File, Layer, is_name
 from registry.appconfig.files.rollout_strategy import RolloutStrategy
 from registry.errors import InvalidInput
 from registry.values.fields.levels import Since
@@ -70,6 +70,11 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, dict=T
     def profiles(self) -> set[str]:
         """The profiles that the manifest lists, or that the path of a file names."""
         return {*self.listed_profiles, *(each.profile for each in self.places)} - {""}
+
+    @property
+    def broken_applications(self) -> list[str]:
+        """The claimed names that select a broken file."""
+        return [name for name in self.stopped_names if is_name(name) and self.is_claimed(name)]
 
     def is_claimed(self, name: str) -> bool:
         names, prefixes = self._claimed

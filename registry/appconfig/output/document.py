@@ -1,7 +1,7 @@
-"""Merges and writes a configuration, in the sandbox.
+"""Merges a configuration, and writes it as one document.
 
-The agent imports this module only to pass its functions to the sandbox. The parsers are imported
-inside the functions, so that the agent does not load them.
+An agent runs these functions in its sandbox. They import the parsers late, so that the agent does
+not load them.
 """
 
 from collections.abc import Callable

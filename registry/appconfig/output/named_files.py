@@ -35,10 +35,12 @@ def variant_profiles(content: Content, file: File) -> set[str]:
     return {each for each in profiles if others & names_for(file.name, [each])}
 
 
-def not_whole_text(
-    content: Content, file: File, app: str, profiles: Sequence[str], name: str
-) -> str:
-    """Say why a parsed file is not served by name, and what to do."""
+def file_refusal(content: Content, file: File, app: str, profiles: Sequence[str], name: str) -> str:
+    """Say why a file that `find_named` has found is not served, and what to do; "" if it is."""
+    if file.error and not file.size_bytes:  # it could not be read, such as a broken link
+        return file.error
+    if file.name:
+        return ""
     what = f"the settings of the profile {file.profile}" if file.profile else "a file of settings"
     is_selected = file.path in content.selected_paths(profiles)
     rule = _rule(file.path, app, name, file.profile if is_selected else "")

@@ -110,7 +110,7 @@ class Result(NamedTuple):
 
 
 class Merger:
-    """Merges revisions from the objects of a case."""
+    """Merges revisions from the objects of a pair."""
 
     def __init__(self, pair: RevisionPair) -> None:
         from registry.appconfig.documents.configuration import merge

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from registry.appconfig.documents.sources import Source
 from registry.appconfig.files.profile_selection import DEFAULT, Content, Layer
+from registry.appconfig.files.tree import Tree
 from registry.values.fields.levels import Since
 
 #: The profiles that a reader names. Later ones override earlier ones.
@@ -100,6 +101,13 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
 
 #: The revision of an application without a release.
 EMPTY: Final = Revision()
+
+
+def revision_from_head(tree: Tree, app: str) -> Revision:
+    """Return what a name is served that has no revision of its own."""
+    content = tree.content_of(app)
+    # Such a name has no rollout to approve, so files that need approval are not served.
+    return EMPTY if content.approval else Revision(content)
 
 
 def value_bytes(json: str) -> int:

@@ -10,6 +10,7 @@ from registry.api_objects.release_plans import (
     ReleaseOutcomeObject,
     ReleasePlanObject,
 )
+from registry.appconfig.files.profile_selection import MANIFEST
 from registry.cli.command import (
     FORMAT,
     CommandError,
@@ -23,7 +24,7 @@ from registry.cli.command import (
 )
 from registry.cli.lost_writes import check_hint
 from registry.cli.on_call import screen
-from registry.cli.release.directory import MANIFEST, Directory
+from registry.cli.release.directory import LocalDirectory
 from registry.cli.release.holds import has_newer_correction, hold_advice
 from registry.cli.release.outcomes import (
     REFUSED,
@@ -113,7 +114,7 @@ def init(call: Invocation) -> None:
 
     $ registry release init config/ -framework=rails
     """
-    directory = Directory(Path(call.only_argument("DIRECTORY")))
+    directory = LocalDirectory(Path(call.only_argument("DIRECTORY")))
     if os.path.lexists(file := directory.root / MANIFEST):
         raise CommandError(f"{file} exists: edit it, or delete it to get a new proposal")
     fields = {"Framework": call["framework"]}
@@ -361,7 +362,11 @@ def _terms(call: Invocation) -> dict[str, Any]:
 
 
 def _send_directory[Answer: (ManifestObject, ReleasePlanObject)](
-    call: Invocation, action: str, directory: Directory, fields: dict[str, Any], kind: type[Answer]
+    call: Invocation,
+    action: str,
+    directory: LocalDirectory,
+    fields: dict[str, Any],
+    kind: type[Answer],
 ) -> tuple[dict[str, Any], Decoded[Answer]]:
     """Send the files that the agent lacks. Return the request's body and the answer."""
     sent = set[str]()
@@ -383,7 +388,7 @@ def _plan_directory(
     call: Invocation, fields: dict[str, Any]
 ) -> tuple[dict[str, Any], Decoded[ReleasePlanObject]]:
     fields |= _terms(call)
-    directory = Directory(Path(call.only_argument("DIRECTORY")))
+    directory = LocalDirectory(Path(call.only_argument("DIRECTORY")))
     if ignored := sorted(each for each in directory.ignored if not each.endswith("/")):
         warn(f"left out, since git ignores them: {screen.excerpt(', '.join(ignored))}")
     fields |= {

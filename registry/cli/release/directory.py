@@ -1,20 +1,17 @@
 """Lists, reads and writes the files of a release. The servers decide what each one means."""
 
 import base64
-import hashlib
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
+from registry.appconfig.uploads import upload_of
 from registry.cli.command import CommandError, file_fails_as
-from registry.cli.release.plans import UNNAMED, names_text
+from registry.cli.release.plans import UNNAMED
 from registry.runtime.disk_tree import DiskTree, repository_name
-from registry.runtime.file_tree import BYTES_MAX
-
-MANIFEST: Final = "registry.yaml"
 
 
-class Directory(DiskTree):
+class LocalDirectory(DiskTree):
     """A folder that the command line releases: its commit, its repository and its request."""
 
     def commit(self) -> str:
@@ -34,32 +31,11 @@ class Directory(DiskTree):
         url = self._git("remote", "get-url", "--", "origin" if "origin" in remotes else remotes[0])
         return repository_name(url, self._git("rev-parse", "--show-prefix").strip())
 
-    def _digest(self, path: str) -> str:
-        try:
-            return hashlib.sha256(self.read(path)).hexdigest()
-        except CommandError:
-            return ""  # an error only if the servers ask for the file
-
     def body(self, sent: Iterable[str] = ()) -> dict[str, Any]:
         """Build a request with the content of `sent` and the manifest, and digests of the rest."""
-        wanted = {MANIFEST, *sent}
-        errors = {
-            path: self.unreadable[path] for path in self.unreadable.keys() & (wanted - {MANIFEST})
-        }
-        wanted.difference_update(errors)
-        sizes = {path: self.size_of(path) for path in self.files if path in wanted}
-        if sum(sizes.values()) > BYTES_MAX:
-            largest = names_text(sorted(sizes, key=lambda path: -sizes[path]))
-            raise CommandError(
-                f"A release has at most {BYTES_MAX >> 20} MiB. The largest files are {largest}: "
-                f"list some under `ignore` in {MANIFEST}"
-            )
-        whole = {path: self.read(path) for path in self.paths if path in wanted}
-        return {
-            "Binary": {path: base64.b64encode(data).decode() for path, data in whole.items()},
-            "Digests": {path: self._digest(path) for path in self.paths if path not in wanted},
-            "Unreadable": errors,
-        }
+        upload = upload_of(self, sent)
+        binary = {path: base64.b64encode(data).decode() for path, data in upload.files.items()}
+        return {"Binary": binary, "Digests": upload.digests, "Unreadable": upload.unreadable}
 
 
 def write_directory(root: Path, files: dict[str, bytes]) -> None:
@@ -68,7 +44,7 @@ def write_directory(root: Path, files: dict[str, bytes]) -> None:
         if path.is_absolute() or {"..", ".git"} & set(map(str.lower, path.parts)):
             raise CommandError(f"The agent has sent an invalid name: {str(path)!r}")
     with file_fails_as("Error writing the directory", str(root)):
-        if root.exists() and any(each.name != ".git" for each in root.iterdir()):
+        if root.exists() and any(entry.name != ".git" for entry in root.iterdir()):
             raise CommandError(f"{root} is not empty: export into a new directory")
         for name, data in files.items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)

@@ -17,8 +17,9 @@ from typing import Any, Final
 
 import yaml
 
+from registry.appconfig.files.profile_selection import MANIFEST
 from registry.cli.command import CommandError, Invocation, UsageError, command, fails_as
-from registry.cli.release.directory import MANIFEST, write_directory
+from registry.cli.release.directory import write_directory
 from registry.client import key_path
 from registry.values.text.goflags import switch
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from registry.api_objects.rollouts import State
 from registry.appconfig import uploads
+from registry.appconfig.directory import parse
 from registry.appconfig.documents.configuration import merge
 from registry.appconfig.documents.sources import Style
 from registry.appconfig.documents.writer import write
@@ -43,7 +44,7 @@ def release_of(
         rollout = Rollout(app=app, is_removal=values is None)
         if values is not None:
             upload = uploads.Upload({f"{app}/default.json": json.dumps(values).encode()}, {})
-            parsed = uploads.parse(uploads.pack(upload), {})
+            parsed = parse(uploads.pack(upload), {})
             revision, raw = encode_object(Revision(parsed.tree.content_of(app), tuple(overrides)))
             packed = parsed.objects | {revision: zlib.compress(raw)}
             objects |= {each: Stored(data) for each, data in packed.items()}

@@ -1,10 +1,9 @@
-"""Refuses an approval policy that would guard nothing, or lock out a running instance."""
+"""The profiles that a cluster uses, so that an approval policy guards them and locks none out."""
 
 from collections.abc import Iterator
 from itertools import chain
 
-from registry.appconfig.files.profile_selection import DEFAULT, MANIFEST
-from registry.appconfig.files.rollout_strategy import EACH_PROFILE
+from registry.appconfig.files.profile_selection import MANIFEST
 from registry.appconfig.files.tree import Tree
 from registry.appconfig.revisions.profile_refusals import (
     approval_line,
@@ -13,39 +12,20 @@ from registry.appconfig.revisions.profile_refusals import (
     used_profiles,
 )
 from registry.appconfig.revisions.revision import Profiles, Revision
-from registry.errors import InvalidInput
 from registry.features.appconfig.plan.draft import AppDraft
 from registry.features.appconfig.rollout.fleet import reported_profiles
 from registry.features.appconfig.tables.served_releases import revision_of, served_release_of
-from registry.spelling import closest_name, did_you_mean
 from registry.storage.store import Reader
 
 
-def validate_approved_names(tree: Tree, drafts: list[AppDraft], reader: Reader) -> None:
-    """Raise `InvalidInput` if `approval` names a profile that nothing in the repository has."""
-    if not any(approval for _, approval in tree.policies.values()):
-        return
-    entries = (it for each in drafts for it in tree.content_of(each.app).approval)
-    unknown = {name for each in entries for name in each.split(",")}
-    unknown -= {EACH_PROFILE, DEFAULT, *tree.profiles}
-    for names in _profiles_of_applications(tree, drafts, reader) if unknown else ():
-        if not (unknown := unknown - names):
-            break
-    if unknown:
-        name = min(unknown)
-        hint = did_you_mean(closest_name(name, tree.profiles)) or "."
-        raise InvalidInput(
-            f"{MANIFEST}: `approval` names the profile {name[:128]!r}, which no file, secret or "
-            f"instance has, so it would guard nothing{hint} If the name is right, list it under "
-            "`profiles`"
-        )
-
-
-def _profiles_of_applications(
+def profiles_of_applications(
     tree: Tree, drafts: list[AppDraft], reader: Reader
 ) -> Iterator[set[str]]:
-    """With `-app`, the tree has no text of the other applications' files, so use what is served."""
-    drafted = {each.app: each for each in drafts}
+    """Yield the profiles that the files, overrides and instances of each application use.
+
+    With `-app`, the tree has no text of the other applications' files, so use what is served.
+    """
+    drafted = {draft.app: draft for draft in drafts}
     for app in dict.fromkeys((*drafted, *tree.applications)):
         if draft := drafted.get(app):
             revision = Revision(tree.content_of(app), draft.base.overrides)

@@ -23,7 +23,7 @@ from registry.appconfig.revisions.revision import (
     label_of,
     value_bytes,
 )
-from registry.appconfig.uploads import too_large
+from registry.appconfig.validation import validate_part_count, validate_revision_size
 from registry.errors import InvalidInput
 from registry.features.appconfig.plan.log_entry import Packed, packed
 from registry.features.appconfig.proposal import Drift
@@ -52,13 +52,8 @@ from registry.state.level import state_level
 from registry.storage.store import Reader
 from registry.values.fields.levels import need_of
 
-#: The size limit of an encoded revision. Reading a configuration decodes one on the event loop.
-REVISION_BYTES_MAX: Final = 1 << 20
 #: The limit for the values of an application's overrides. Names, authors and files take the rest.
 OVERRIDES_BYTES_MAX: Final = 512 << 10
-#: The limit on the files and documents that a release's revisions refer to. `apply` updates the
-#: reference count of each, and all other writes wait meanwhile.
-PARTS_MAX: Final = 70_000
 
 
 class Remainder(NamedTuple):
@@ -284,8 +279,7 @@ class _Packer(msgspec.Struct):
         if isinstance(value, Revision):
             _validate_size(value, len(raw), has_level_7=self.has_level_7)
         self.parts += len(parts := value.parts)
-        if self.parts > PARTS_MAX:
-            raise too_large(f"{PARTS_MAX} files and documents, counted for each application")
+        validate_part_count(self.parts)
         if object_id:
             self.objects[object_id] = Stored(zlib.compress(raw))
             self.used.update(parts, [object_id])
@@ -307,11 +301,7 @@ def _validate_size(revision: Revision, size_bytes: int, *, has_level_7: bool) ->
     if (values_bytes if has_level_7 else size_bytes) > OVERRIDES_BYTES_MAX:
         limit = f"{OVERRIDES_BYTES_MAX >> 10} KiB"
         raise InvalidInput(f"the overrides of an application take over {limit}: move them to files")
-    if size_bytes > REVISION_BYTES_MAX:
-        raise InvalidInput(
-            f"the overrides and file names of an application take over {REVISION_BYTES_MAX >> 20} "
-            "MiB when they are stored: move overrides to files, or use fewer files"
-        )
+    validate_revision_size(size_bytes)
 
 
 def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterator[Drift]:

@@ -1,32 +1,27 @@
-"""Works out what a release request would change (a `Draft`), and checks its permissions."""
+"""Drafts a release of uploaded files or the removal of a repository, and checks permissions."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permissions
-from registry.appconfig import uploads
+from registry.appconfig import directory, uploads
 from registry.appconfig.files.profile_selection import (
     MANIFEST,
     Content,
-    is_name,
     validate_name,
 )
 from registry.appconfig.files.tree import ANY, Released, Tree
-from registry.appconfig.revisions import comparison
 from registry.appconfig.revisions.revision import EMPTY, Revision
+from registry.appconfig.validation import validate_approved_names, validate_shared_files
 from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, PermissionDenied
-from registry.features.appconfig.plan.approval_lockouts import validate_approved_names
-from registry.features.appconfig.plan.draft import AppDraft, Draft
-from registry.features.appconfig.proposal import Plan, Proposal
-from registry.features.appconfig.rollout.fleet import instances_of_application, profiles_in_use
-from registry.features.appconfig.rollout.last_rollback import canaries_in, last_rollback_of
-from registry.features.appconfig.store.apply_release import Rejection
+from registry.features.appconfig.plan.approval_lockouts import profiles_of_applications
+from registry.features.appconfig.plan.attempt import Attempt, Conflict
+from registry.features.appconfig.plan.draft import AppDraft
+from registry.features.appconfig.rollout.fleet import instances_of_application
 from registry.features.appconfig.store.ownership import Ownership, has_instances, named_in
 from registry.features.appconfig.tables.commits import last_commit
 from registry.features.appconfig.tables.edits import Edit
@@ -37,130 +32,24 @@ from registry.features.appconfig.tables.objects import (
     packed_object,
 )
 from registry.features.appconfig.tables.permissions import (
-    claim_prefix,
     may_list,
     may_read_claims,
     may_read_folder,
-    signature_of,
-    validate_reader,
-    validate_rollback,
 )
 from registry.features.appconfig.tables.repositories import get_repository, head_of, owned_claims
 from registry.features.appconfig.tables.served_releases import (
     known_applications,
     served_release_of,
 )
-from registry.features.appconfig.tables.spring_permissions import may_read_revisions
-from registry.runtime.background import in_background
+from registry.runtime.file_tree import BYTES_MAX
 from registry.runtime.sandbox import in_sandbox
-from registry.state.acl.declarations import validate_stored
-from registry.state.level import state_level
-from registry.storage.store import Reader, Snapshot
-from registry.storage.throttled import ThrottledReader
+from registry.storage.store import Reader
 from registry.values.text.quote import first_few
 
 REPOSITORY_CHARACTERS_MAX: Final = 256
 _LOSSES_SHOWN_MAX: Final = 20
 #: The default repository name, for a directory without a given name or a git remote.
 UNNAMED: Final = "default"
-
-
-class Conflict(Exception):
-    """The proposal claims an application that belongs to another repository."""
-
-
-@dataclass(slots=True)
-class Attempt:
-    """One attempt to prepare a proposal, based on one snapshot of the state."""
-
-    proposal: Proposal
-    snapshot: Snapshot
-    tenant: str  # the caller whose quota in the sandbox is used
-    permissions: Permissions
-    is_dry_run: bool  # a dry run needs only read access
-    draft: Draft = field(default_factory=Draft)
-    plan: Plan = field(default_factory=Plan)
-    sender: str = ""  # such as "plugin:git"
-    caller: str = ""  # the name that a hold shows, if the token has one
-    message: str = ""  # the reason that the caller has given
-    dequeued: int = 0  # the number of the queued release that the leader plans afresh
-    chunks: Sequence[bytes] = ()  # what must precede the prepared release in the log
-
-    @property
-    def has_level_7(self) -> bool:
-        """False while an upgrade from 0.14 is open. Rules that need new fields wait until then."""
-        return state_level(self.snapshot) >= 7
-
-    @property
-    def has_level_8(self) -> bool:
-        """False while an upgrade from 0.15 is open."""
-        return state_level(self.snapshot) >= 8
-
-    async def read[T](self, read: Callable[..., T], *args: Any) -> T:
-        """Call `read(*args, reader)` in the background."""
-        return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
-
-    def validate_right(self, claims: Collection[str]) -> None:
-        """Raise `PermissionDenied` unless the token may release these applications or claims."""
-        for prefix in map(claim_prefix, claims):
-            if not self.is_dry_run:
-                self.permissions.validate("key", prefix, "write-tree")
-            validate_reader(self.permissions, prefix)
-
-    def validate_stored_right(self, claims: Collection[str]) -> None:
-        """Like `validate_right`, for names that come from the state and not from the request.
-
-        The error does not reveal a name that the token may not read.
-        """
-        for each in claims:
-            validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
-        self.validate_right(claims)
-
-    async def differs(self, draft: AppDraft, old: Revision, new: Revision) -> bool:
-        """Whether two revisions differ for the profiles that the application's instances use."""
-        if old == new or old.content.errors or new.content.errors:
-            return old != new
-        pair = await self.read(self.pair_in_use, draft, old, new)
-        return await in_sandbox(self.tenant, comparison.differs, pair)
-
-    def pair_in_use(
-        self, draft: AppDraft, old: Revision, new: Revision, reader: Reader
-    ) -> comparison.RevisionPair:
-        """Return the two revisions with the profiles that the application's instances use."""
-        used = profiles_in_use(draft.current, reader)
-        if used:  # bad files may have made the only instance of a profile deregister
-            tried = (it.instance for it in canaries_in(last_rollback_of(draft.app, reader), reader))
-            used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
-        reported = used if len(used) <= comparison.REPORTED_MAX else []
-        return replace(self.draft.pair(draft.app, old, new, reader), reported=reported)
-
-    def may_show(self, draft: AppDraft, reader: Reader) -> bool:
-        """Whether the plan may show the application's files and values."""
-        revisions = draft.old, draft.base, draft.new or draft.old
-        return may_read_revisions(self.permissions, draft.current, revisions, reader)
-
-    def validate_rollback_right(self, app: str) -> None:
-        """Raise unless the token may roll this application back, and name it in the plan."""
-        validate_name(app)
-        if not (self.is_dry_run and may_read_folder(self.permissions, app)):
-            validate_rollback(self.permissions, app)
-        self.plan.claims = [app]
-
-    def rejection(self) -> Rejection | None:
-        """Return what a rollback does to the releases that wait for approval."""
-        draft = self.draft.apps.get(self.proposal.rollback)
-        if draft is None or not self.has_level_7:
-            return None
-        name = signature_of(self.snapshot, self.permissions.accessor)
-        return Rejection(draft.app, tuple(each.number for each in draft.rejected), name)
-
-    def load(self, app: str, reader: Reader) -> AppDraft:
-        is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)
-        self.draft.apps[app] = AppDraft.of(reader, app, is_immediate=is_immediate)
-        return self.draft.apps[app]
-
-
-# Files
 
 
 async def draft_files(attempt: Attempt) -> dict[str, str]:
@@ -172,12 +61,12 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     only = attempt.proposal.only
     plan = attempt.plan
     released = await attempt.read(_released, attempt.proposal.repository)
-    unsent = await in_sandbox(attempt.tenant, uploads.unsent, upload, only, released)
+    unsent = await in_sandbox(attempt.tenant, directory.unsent, upload, only, released)
     stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
     plan.missing = [path for path, digest in unsent.items() if digest not in stored]
     if plan.missing:
         return {}
-    parsed = await in_sandbox(attempt.tenant, uploads.parse, upload, stored, only, released)
+    parsed = await in_sandbox(attempt.tenant, directory.parse, upload, stored, only, released)
     if not attempt.has_level_8 and any(
         strategy.exclude for strategy, _ in parsed.tree.policies.values()
     ):
@@ -191,8 +80,14 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     attempt.draft.is_by_hand = head is not None and head.plugin != attempt.sender
     tree = parsed.tree if attempt.has_level_7 else replace(parsed.tree, listed_profiles=())
     await attempt.read(_take_some if only else _take_all, attempt, tree)
-    await attempt.read(validate_approved_names, parsed.tree, list(attempt.draft.apps.values()))
+    await attempt.read(_validate_approval, attempt, parsed.tree)
     return parsed.meanings
+
+
+def _validate_approval(attempt: Attempt, tree: Tree, reader: Reader) -> None:
+    drafts = attempt.draft.apps
+    in_use = profiles_of_applications(tree, list(drafts.values()), reader)
+    validate_approved_names(tree, drafts, in_use)
 
 
 def _released(repository: str, reader: Reader) -> Released:
@@ -220,8 +115,8 @@ def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[s
         if each.repository == repository.name and may_read_folder(attempt.permissions, each.app):
             files += get_revision(reader, each.revision).content.files
     sizes = {each.digest: each.size_bytes for each in files if each.digest in digests}
-    if sum(sizes.values()) > uploads.BYTES_MAX:
-        raise uploads.too_large(f"{uploads.BYTES_MAX >> 20} MiB")
+    if sum(sizes.values()) > BYTES_MAX:
+        raise uploads.too_large(f"{BYTES_MAX >> 20} MiB")
     return {each: packed_object(reader, each) for each in sizes}
 
 
@@ -234,9 +129,7 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
     ownership = _claim(attempt, tree.claims, asserted, reader)
     if old.name == UNNAMED and not attempt.proposal.takes_over:
         _validate_same_directory(draft.old_tree, tree)
-    if ANY in tree.stopped_names:
-        errors = tree.selectable("").errors or [each.error for each in tree.files if each.error]
-        raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
+    validate_shared_files(tree)
     draft.tree = None if tree == draft.old_tree else tree
     plan.same_head = 0 if draft.tree else old.head
     plan.foreign = [app for app in named_in(tree) if not ownership.owns(app)]
@@ -256,9 +149,8 @@ def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
                 f"are the repository {UNNAMED}. Leave out -prune. To remove {app}, "
                 f"apply again after that with -prune -app={app}"
             )
-    broken = (app for app in tree.stopped_names if is_name(app) and tree.is_claimed(app))
     kept = (app for app, row in ownership.rows.items() if row.keeps_valid_files)
-    for app in sorted(filter(ownership.owns, {*broken, *kept}.difference(known))):
+    for app in sorted(filter(ownership.owns, {*tree.broken_applications, *kept}.difference(known))):
         _pin_or_free(attempt, attempt.load(app, reader), tree.content_of(app))
 
 

@@ -25,8 +25,8 @@ from registry.appconfig.revisions.revision import (
 )
 from registry.characters import is_printable
 from registry.errors import InvalidInput, NotFound, SecretUnavailable
+from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.plan.draft import AppDraft
-from registry.features.appconfig.plan.draft_files import Attempt
 from registry.features.appconfig.plan.set_targets import (
     unknown_application_error,
     unknown_profile_error,

@@ -14,8 +14,8 @@ from registry.appconfig.revisions.profile_refusals import is_unlisted
 from registry.appconfig.revisions.revision import Revision, label_of
 from registry.errors import NotFound
 from registry.features.appconfig.plan.approval_lockouts import locked_out_entries
+from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.draft import AppDraft
-from registry.features.appconfig.plan.draft_files import Attempt, Conflict
 from registry.features.appconfig.plan.overlaps import overruled
 from registry.features.appconfig.rollout.fleet import read_fleet, reported_profiles
 from registry.features.appconfig.rollout.queries import may_read_instance

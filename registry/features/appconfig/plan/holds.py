@@ -11,8 +11,8 @@ from registry.api_objects.reasons import Reason, failure_text, hold_text, still_
 from registry.api_objects.rollouts import State
 from registry.appconfig.files.profile_selection import Content
 from registry.appconfig.revisions.revision import Revision
+from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.draft import AppDraft
-from registry.features.appconfig.plan.draft_files import Attempt, Conflict
 from registry.features.appconfig.plan.rolled_back_values import remaining_in
 from registry.features.appconfig.rollout.last_rollback import (
     FAILURES,

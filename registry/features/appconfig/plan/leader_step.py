@@ -12,16 +12,15 @@ from typing import Any, Final
 from msgspec.structs import astuple, replace
 
 from registry.api_objects.release_plans import StoppedObject
-from registry.appconfig.files.profile_selection import DEFAULT
-from registry.appconfig.files.rollout_strategy import EACH_PROFILE
 from registry.appconfig.revisions import file_diffs
 from registry.appconfig.revisions.comparison import CHANGES_BYTES_MAX
 from registry.appconfig.revisions.revision import Override
+from registry.appconfig.validation import approval_warnings
 from registry.errors import InvalidInput
 from registry.features.appconfig.plan import draft_files, draft_rollback
+from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.commit_notices import without_repeated_stops
 from registry.features.appconfig.plan.draft import AppDraft, digests_of, file_changes
-from registry.features.appconfig.plan.draft_files import Attempt, Conflict
 from registry.features.appconfig.plan.draft_overrides import draft_assignments
 from registry.features.appconfig.plan.holds import draft_resumption, resumption_refusal
 from registry.features.appconfig.plan.log_entry import ChunkSender
@@ -140,17 +139,17 @@ async def _prepare(
     refusal = await resumption_refusal(attempt) if proposal.resumed else ""
     if refusal and not attempt.is_dry_run:
         return Refused(refusal, "conflict")
-    judge = Planner(
+    planner = Planner(
         attempt,
         attesting=attesting_nodes(server.members.pool.members()),
         judges=tuple(each.name for each in server.plugins().judges),
         room_bytes=CHANGES_BYTES_MAX if attempt.is_dry_run else 0,
         salt=plan.base,
     )
-    for each in draft.apps.values():
-        await judge.judge(each)
-        if each.rollout:
-            _check_approval(server, attempt, each)
+    for app_draft in draft.apps.values():
+        await planner.plan(app_draft)
+        if app_draft.rollout:
+            _check_approval(server, attempt, app_draft)
     if proposal.rollback:
         await attempt.read(draft_rollback.describe_rollback, attempt)
         if not attempt.is_dry_run:
@@ -158,7 +157,7 @@ async def _prepare(
     await attempt.read(_describe, attempt, meanings)
     prepared, attempt.chunks = await attempt.read(draft.prepared)
     if attempt.is_dry_run:
-        await _describe_file_values(attempt, judge.room_bytes)
+        await _describe_file_values(attempt, planner.room_bytes)
     if refusal:  # the plan still shows the changes, so that the user can decide
         plan.stopped.append(StoppedObject(proposal.resumed, "withdrawn", refusal, paused=True))
         plan.applications.clear()
@@ -237,9 +236,7 @@ def _check_approval(server: ServerParts, attempt: Attempt, draft: AppDraft) -> N
     if content.approval and has_files and not server.settings.acl:
         raise InvalidInput("approval needs access control, to tell people apart")
     if content.approval and attempt.proposal.upload:
-        named = {name for each in content.approval for name in each.split(",")}
-        for name in sorted(named - {EACH_PROFILE, DEFAULT, *draft.new.profiles}):
-            attempt.plan.warn(app, f"approval names the profile {name}, which has no file")
+        attempt.plan.warn(app, *approval_warnings(draft.new))
 
 
 def _describe(attempt: Attempt, meanings: dict[str, str], reader: Reader) -> None:

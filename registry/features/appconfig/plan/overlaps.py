@@ -11,8 +11,8 @@ from registry.appconfig.revisions import comparison
 from registry.appconfig.revisions.comparison import Comparison
 from registry.appconfig.revisions.revision import Profiles, Revision
 from registry.errors import InvalidInput
+from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.plan.draft import AppDraft, Remainder
-from registry.features.appconfig.plan.draft_files import Attempt
 from registry.features.appconfig.rollout.fleet import reported_profiles
 from registry.features.appconfig.rollout.lifecycle import Continuation
 from registry.features.appconfig.rollout.queue import (

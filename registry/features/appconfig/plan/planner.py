@@ -22,8 +22,8 @@ from registry.appconfig.revisions.profile_refusals import is_guarded, typo_text,
 from registry.appconfig.revisions.revision import EMPTY, Profiles, Revision
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.plan.approval_lockouts import locked_out_entries, lockout_text
+from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.plan.draft import AppDraft, drift
-from registry.features.appconfig.plan.draft_files import Attempt
 from registry.features.appconfig.plan.holds import Blocker, blocker_to, update_hold
 from registry.features.appconfig.plan.overlaps import coming_revisions, fit_in, overruled
 from registry.features.appconfig.proposal import PlannedApplication
@@ -63,7 +63,7 @@ class Planner:
     room_bytes: int  # the space left for the changes that the plan lists
     salt: str
 
-    async def judge(self, draft: AppDraft) -> None:
+    async def plan(self, draft: AppDraft) -> None:
         """Decide whether one application's change is stopped, rolled out, or needs no action.
 
         The outcome is stored in `draft` and described in the plan.
@@ -194,7 +194,7 @@ class Planner:
         if blocker and not blocker.ends_by_itself:
             await self._keep_back(draft, new, blocker)
             return
-        planned = await self._plan(draft, pair, found)
+        planned = await self._plan_rollout(draft, pair, found)
         rollout = planned.rollout
         if blocker:
             rollout = replace(
@@ -266,7 +266,9 @@ class Planner:
             StoppedObject(draft.app, kind, "; ".join(errors[:_ERRORS_MAX]))
         )
 
-    async def _plan(self, draft: AppDraft, pair: RevisionPair, found: Comparison) -> Planned:
+    async def _plan_rollout(
+        self, draft: AppDraft, pair: RevisionPair, found: Comparison
+    ) -> Planned:
         attempt = self.attempt
         proposal = self.attempt.proposal
         rollout = Rollout(

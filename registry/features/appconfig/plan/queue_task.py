@@ -14,8 +14,8 @@ from registry.acl.permissions import ALL_PERMISSIONS
 from registry.api_objects.reasons import Reason
 from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
+from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.plan.draft import AppDraft
-from registry.features.appconfig.plan.draft_files import Attempt
 from registry.features.appconfig.plan.log_entry import ChunkSender, Packed
 from registry.features.appconfig.plan.planner import KeptBack, Planner
 from registry.features.appconfig.proposal import Proposal
@@ -81,9 +81,7 @@ async def _prepare(server: ServerParts, app: str, snapshot: Snapshot) -> Packed 
     attesting = attesting_nodes(server.members.pool.members())
     judges = tuple(each.name for each in server.plugins().judges)
     try:
-        await Planner(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).judge(
-            draft
-        )
+        await Planner(attempt, attesting, judges, room_bytes=0, salt=attempt.draft.base).plan(draft)
         prepared, attempt.chunks = await attempt.read(attempt.draft.prepared)
     except (InvalidInput, OverLimit) as error:
         # Any other text may quote a value, so it is not stored.

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from registry.appconfig.files.profile_selection import Content
 from registry.appconfig.revisions import comparison, rollback_remains
 from registry.appconfig.revisions.revision import Revision
+from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.plan.draft import AppDraft
-from registry.features.appconfig.plan.draft_files import Attempt
 from registry.features.appconfig.rollout.last_rollback import FAILURES
 from registry.features.appconfig.rollout.records import Rollout
 from registry.features.appconfig.rollout.storage import rollouts_of

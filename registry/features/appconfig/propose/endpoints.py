@@ -24,6 +24,7 @@ from registry.api_objects.releases import (
     RepositoryObject,
 )
 from registry.api_objects.rollouts import State
+from registry.appconfig.directory import proposed_manifest
 from registry.appconfig.revisions import file_diffs
 from registry.appconfig.revisions.comparison import (
     CHANGES_BYTES_MAX,
@@ -33,7 +34,6 @@ from registry.appconfig.revisions.comparison import (
     file_values,
     needed_objects,
 )
-from registry.appconfig.uploads import BYTES_MAX, proposed_manifest
 from registry.errors import OverLimit, ServerTooOld
 from registry.features.appconfig.plan.draft import digests_of, drift, file_changes
 from registry.features.appconfig.proposal import Plan
@@ -79,6 +79,7 @@ from registry.http.requests.params import DATACENTER, READ, REASON, parse_uint
 from registry.http.requests.targets import origin_of, write
 from registry.http.responses.errors import accepted, to_error
 from registry.runtime.background import in_background
+from registry.runtime.file_tree import BYTES_MAX
 from registry.runtime.sandbox import in_sandbox
 from registry.state.base import Query, Refused
 

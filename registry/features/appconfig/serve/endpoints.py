@@ -13,6 +13,7 @@ from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObje
 from registry.appconfig.documents.sources import MEDIA, Style
 from registry.appconfig.files.typos import is_parameter_typo
 from registry.appconfig.output.document import TEXTS, VARIABLES, as_document
+from registry.appconfig.output.requests import NAMES_BYTES_MAX
 from registry.characters import is_printable
 from registry.errors import ServerTooOld
 from registry.features.appconfig.serve.agent_reads import (
@@ -30,11 +31,7 @@ from registry.features.appconfig.serve.report_command import (
 from registry.features.appconfig.serve.report_errors import describe_rejection
 from registry.features.appconfig.serve.report_outbox import Outbox, known_node
 from registry.features.appconfig.serve.reported_profiles import ReportedProfiles
-from registry.features.appconfig.serve.sources_query import (
-    NAMES_BYTES_MAX,
-    ListWholeFiles,
-    Selection,
-)
+from registry.features.appconfig.serve.sources_query import ListWholeFiles, Selection
 from registry.features.appconfig.serve.status import ReleaseStatus, Status
 from registry.features.appconfig.tables.permissions import folder_of
 from registry.features.appconfig.tables.reports import MissedVariables, Report

@@ -18,6 +18,7 @@ from registry.appconfig.output.document import (
     VARIABLES,
     as_document,
 )
+from registry.appconfig.output.requests import NAMES_BYTES_MAX
 from registry.characters import is_printable
 from registry.enums import Resource
 from registry.errors import InvalidInput, NotFound, PermissionDenied, ServerTooOld
@@ -34,7 +35,7 @@ from registry.features.appconfig.serve.report_command import (
     Outcome,
 )
 from registry.features.appconfig.serve.report_outbox import Outbox, known_node
-from registry.features.appconfig.serve.sources_query import NAMES_BYTES_MAX, Selection
+from registry.features.appconfig.serve.sources_query import Selection
 from registry.features.appconfig.serve.status import (
     ListReportedApplications,
     ReleaseStatus,

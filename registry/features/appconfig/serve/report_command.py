@@ -11,13 +11,13 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.appconfig.output.requests import NAMES_BYTES_MAX
 from registry.features.appconfig.rollout.evidence import note_report
 from registry.features.appconfig.serve.instance_lookup import (
     bucket_indexes,
     is_on_other_host,
     with_ids,
 )
-from registry.features.appconfig.serve.sources_query import NAMES_BYTES_MAX
 from registry.features.appconfig.tables.permissions import prefix_of
 from registry.features.appconfig.tables.reports import (
     ANY_SERVICE_LEVEL,

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from typing import Annotated, override
 
 from registry.acl.permissions import Permissions
+from registry.appconfig.output.requests import NAMES_BYTES_MAX
 from registry.appconfig.revisions.revision import Profiles
-from registry.features.appconfig.serve.sources_query import NAMES_BYTES_MAX
 from registry.features.appconfig.tables.permissions import prefix_of, would_read_profile
 from registry.features.appconfig.tables.reports import REPORTS, Report, reports_topic
 from registry.state.acl.declarations import unfiltered

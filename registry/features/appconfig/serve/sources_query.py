@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Annotated, Final, NamedTuple, override
+from typing import Annotated, NamedTuple, override
 
 import msgspec
 from msgspec.structs import replace
@@ -11,16 +11,20 @@ from registry.acl.permissions import Permissions
 from registry.appconfig.documents.sources import Source
 from registry.appconfig.files.profile_selection import DEFAULT, File, digest_of
 from registry.appconfig.output.named_files import (
+    file_refusal,
     find_named,
     missing_text,
-    not_whole_text,
     variant_profiles,
+)
+from registry.appconfig.output.requests import (
+    NAMES_BYTES_MAX,
+    PROFILES_MAX,
+    requested_profiles,
+    unconfigured_text,
 )
 from registry.appconfig.output.unused_profiles import UnusedProfiles
 from registry.appconfig.revisions.profile_refusals import lacks_approval
 from registry.appconfig.revisions.revision import Revision
-from registry.characters import is_printable
-from registry.errors import InvalidInput
 from registry.features.appconfig.rollout.storage import (
     CANARIES,
     Activity,
@@ -61,12 +65,6 @@ from registry.storage.store import Reader
 from registry.values.fields.bounds import Bound
 from registry.values.fields.levels import Advisory, Since
 
-#: The most profiles in one request.
-PROFILES_MAX: Final = 32
-#: The size limit for a request's application, profile, instance and node names together. They are
-#: stored in the instance's report.
-NAMES_BYTES_MAX: Final = 1024
-
 
 class Selection(NamedTuple):
     """What a client asks for: an application, its profiles, and the instance that is reading.
@@ -84,22 +82,7 @@ class Selection(NamedTuple):
         cls, app: str, profiles: Iterable[str], instance: str = "", node: str = ""
     ) -> Selection:
         """Validate a request's names, and split `profiles` at commas. Raises `InvalidInput`."""
-        if not app:
-            raise InvalidInput("Missing application name")
-        listed = ",".join(profiles)
-        names = f"{app}{listed}{instance}{node}"
-        if not is_printable(names) or len(names.encode()) > NAMES_BYTES_MAX:
-            raise InvalidInput(
-                f"invalid names: use up to {NAMES_BYTES_MAX} bytes of printable text"
-            )
-        if "/" in app:
-            raise InvalidInput(f"invalid application name: {app!r}; it must not contain a slash")
-        if "/" in listed:
-            raise InvalidInput(f"a profile must not contain a slash: {listed!r}")
-        found = tuple(dict.fromkeys(filter(None, listed.split(",")))) if listed else ()
-        if len(found) > PROFILES_MAX:
-            raise InvalidInput(f"too many profiles: use at most {PROFILES_MAX}")
-        return cls(app, found, instance, node)
+        return cls(app, requested_profiles(app, profiles, instance, node), instance, node)
 
     @property
     def prefixes(self) -> list[bytes]:
@@ -269,13 +252,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
     def _find(
         self, permissions: Permissions, reader: Reader, revision: Revision, repository: str
     ) -> Served:
-        # Like Spring Cloud Config Server, a Spring repository answers for any name, even without
-        # values.
-        if not (revision.content.files or revision.content.prefers_first_file):
-            return _missing(
-                f"there is no configuration for {self.app}: release its files with `registry "
-                "release apply DIRECTORY`"
-            )
+        if text := unconfigured_text(self.app, revision.content):
+            return _missing(text)
         if self.file:
             return self._file(permissions, reader, revision, repository)
         if errors := revision.content.errors_for(self.profiles):
@@ -299,11 +277,8 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
             return denial
         if denial := self._variant_denial(permissions, reader, revision, repository, file):
             return denial
-        if file.error and not file.size_bytes:  # it could not be read, such as a broken link
-            return Served(status=422, problem=file.error)
-        if not file.name:
-            problem = not_whole_text(content, file, self.app, self.profiles, self.file)
-            return Served(status=422, problem=problem)
+        if refusal := file_refusal(content, file, self.app, self.profiles, self.file):
+            return Served(status=422, problem=refusal)
         return Served(file=packed_object(reader, file.digest), digest=file.digest)
 
     def _variant_denial(

@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
-from registry.appconfig.revisions.revision import EMPTY, Revision
+from registry.appconfig.revisions.revision import Revision, revision_from_head
 from registry.characters import is_printable
 from registry.features.appconfig.tables.objects import discard, get_revision, get_tree
 from registry.features.appconfig.tables.releases import touch_release
@@ -95,9 +95,7 @@ def revision_of(reader: Reader, current: ServedRelease) -> Revision:
     """Return the revision that an application's instances get, except for canaries."""
     if current.has_row:
         return get_revision(reader, current.revision)
-    content = head_of(reader, current.repository).content_of(current.app)
-    # Without a row there is no rollout to approve, so files that need approval are not served.
-    return EMPTY if content.approval else Revision(content)
+    return revision_from_head(head_of(reader, current.repository), current.app)
 
 
 def named_services(reader: Reader, current: ServedRelease) -> set[str]:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from registry.cli.command import CommandError
-from registry.cli.release.directory import Directory
+from registry.cli.release.directory import LocalDirectory
 from registry.plugin_api import read_directory
 from registry.testing.command_line import RunCommand
 from support.platforms.git_host import PASSWORD, GitHost, git_host
@@ -154,7 +154,7 @@ def test_links_inside_the_directory_work(host: GitHost, fetch: Fetch) -> None:
     paths = [f"{app}/{it}.yaml" for app in ("web", "jobs") for it in ("default", "prod", "eu")]
     assert read_directory(root) == fetch() == (dict.fromkeys(paths, b"a: 1"), {})
     build(root, {"absolute.yaml": root / "web/prod.yaml"})
-    assert Directory(root).read("absolute.yaml") == b"a: 1"
+    assert LocalDirectory(root).read("absolute.yaml") == b"a: 1"
 
 
 def test_the_links_of_a_config_map_work(tmp_path: Path) -> None:
@@ -164,7 +164,7 @@ def test_the_links_of_a_config_map_work(tmp_path: Path) -> None:
     build(root, {name: Path("..data", name) for name in os.listdir(root / version)})
     build(root, {"..data": Path(version)})
     assert read_directory(root) == ({path: path.encode() for path in paths}, {})
-    assert Directory(root / "web").paths == ["default.yaml"]
+    assert LocalDirectory(root / "web").paths == ["default.yaml"]
 
 
 def test_no_link_reveals_a_file_that_git_ignores(host: GitHost) -> None:
@@ -182,11 +182,11 @@ def test_a_commit_cannot_move_the_directory_out_of_the_clone(
     host: GitHost, target: str, named: str
 ) -> None:
     build(host.clone, {"config": Path(target), ".h/default.yaml": MARK})
-    assert "default.yaml" in Directory(host.clone / named).paths  # the user's own link
+    assert "default.yaml" in LocalDirectory(host.clone / named).paths  # the user's own link
     host.push({"config": Path(target), "inner": Path("private")})
     with pytest.raises(CommandError, match="is a link in git that leads outside"):
-        Directory(host.clone / named)
-    assert "default.yaml" in Directory(host.clone / "inner").paths
+        LocalDirectory(host.clone / named)
+    assert "default.yaml" in LocalDirectory(host.clone / "inner").paths
 
 
 @pytest.mark.parametrize(("current", "named"), [("{link}", "."), ("{top}", "own")])
@@ -196,7 +196,7 @@ def test_a_committed_link_is_also_found_behind_cd_or_the_users_own_link(
     def read_after_push(target: str) -> list[str]:
         host.push({"config": Path(target)})
         monkeypatch.chdir(os.environ["PWD"])
-        return Directory(Path(named)).paths
+        return LocalDirectory(Path(named)).paths
 
     build(tmp_path, {"own": host.clone / "config"})
     monkeypatch.setenv("PWD", current.format(link=host.clone / "config", top=tmp_path))

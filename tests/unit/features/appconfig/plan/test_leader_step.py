@@ -7,13 +7,14 @@ import pytest
 
 from registry.appconfig.revisions import comparison
 from registry.appconfig.revisions.revision import Assignment
-from registry.appconfig.uploads import BYTES_MAX, PATHS_MAX, Upload, pack
+from registry.appconfig.uploads import Upload, pack
 from registry.calls.base import with_token
 from registry.calls.state import CommandCall
 from registry.errors import RegistryError
 from registry.features.appconfig.plan import planner
 from registry.features.appconfig.proposal import Proposal
 from registry.features.appconfig.store.apply_release import ApplyRelease
+from registry.runtime.file_tree import BYTES_MAX, PATHS_MAX
 from registry.runtime.sandbox import in_sandbox
 from support.access.guarded import ROOT, Guarded
 from support.inputs.releases import release_of
