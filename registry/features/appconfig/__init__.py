@@ -7,6 +7,8 @@ The words that the code uses:
 - A *revision* is the files, overrides and secrets of one application at one time.
 - A *known* application has its own revision. Any other name is served from the head.
 - A *rollout* gives a release to the instances of one application, step by step.
+- A *canary* is an instance that a rollout has pinned to a release.
 
-`DESIGN.md` has the map of the folders, and the reasons. `plugin.py` connects them to the agent.
+`DESIGN.md` has the map of the directories, and the reasons. `plugin.py` connects them to the agent.
+The parsers and the merge are in the library `registry.appconfig`.
 """
