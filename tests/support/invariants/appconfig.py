@@ -1,9 +1,17 @@
 """What must hold for the tables of the config server."""
 
+import math
 from collections import Counter
 
 from registry.api_objects.rollouts import State
 from registry.features.appconfig.rollout import storage
+from registry.features.appconfig.rollout.records import (
+    BAKING,
+    CONFIRMING,
+    RETURNING,
+    STARTING,
+    Rollout,
+)
 from registry.features.appconfig.rollout.storage import ACTIVITIES, CANARIES, RESULTS, ROLLOUTS
 from registry.features.appconfig.tables import commits, exemption, reports, repositories
 from registry.features.appconfig.tables.objects import OBJECTS, USES, Uses, parts_of
@@ -25,6 +33,46 @@ def of_releases(reader: Reader) -> None:
     unmatched = rollouts.keys() ^ listed
     assert not unmatched, f"a release has one rollout for each application: {unmatched}"
     assert_owned(reader, RESULTS, rollouts)
+
+
+def of_rollouts(reader: Reader) -> None:
+    for rollout in ROLLOUTS.scan(reader):
+        broken = [text for text, holds in _rollout_invariants(rollout).items() if not holds]
+        assert not broken, f"a rollout {broken[0]}: {rollout}"
+
+
+def _rollout_invariants(rollout: Rollout) -> dict[str, object]:
+    """The invariants in the docstring of `Rollout`, in its order."""
+    state, began_index = rollout.state, rollout.began_index
+    has_ended = not state.is_unfinished
+    is_running = state is State.RUNNING and not rollout.is_queued
+    if is_running:
+        phases = {RETURNING} if rollout.switches else {STARTING, BAKING, CONFIRMING, RETURNING}
+    elif has_ended:
+        phases = {"", BAKING if state is State.UNTRIED else RETURNING}
+    else:
+        phases = {""}
+    indexes = began_index, rollout.phase_index, rollout.open_index
+    numbers = rollout.first_number, rollout.number, rollout.carried_by or math.inf
+    return {
+        "has a phase that fits its state": rollout.phase in phases,
+        "is queued only while unfinished, and with one edit": (
+            not rollout.is_queued or (not has_ended and len(rollout.edits) == 1)
+        ),
+        "has begun if it runs, and not before": has_ended or bool(began_index) == is_running,
+        "begins before its phase": not rollout.phase or rollout.phase_index >= max(began_index, 1),
+        "opens after it begins, and then lists who is down": (
+            0 < began_index <= rollout.open_index if rollout.is_open else not rollout.down
+        ),
+        "has no index above its last change": max(indexes) <= rollout.modify_index,
+        "is withdrawn, returns or is carried on only after its end": (
+            has_ended or not (rollout.is_withdrawn or rollout.returns_to or rollout.carried_by)
+        ),
+        "lies between the releases that it links": numbers[0] < numbers[1] < numbers[2],
+        "is aborted by a rejection": (
+            not rollout.rejected_by or (state is State.ABORTED and rollout.is_withdrawn)
+        ),
+    }
 
 
 def of_applications(reader: Reader) -> None:

@@ -150,9 +150,36 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What one release does to one application, and how far it has come.
+
+    A rollout is in one of four situations, and each field says in which it counts:
+
+        situation   state               phase
+        queued      waiting, running    none
+        waiting     waiting             none
+        running     running             starting, baking, confirming; returning, with `switches`
+        ended       any other           none, or returning; baking while it is untried
+
+    An ended rollout keeps the progress that it had. These invariants hold after each command, and
+    `tests/support/invariants/appconfig.py` asserts them, also in the simulator:
+
+    1. The state and the phase are those of one row above.
+    2. A queued rollout has exactly one edit.
+    3. A running rollout has begun, and a queued or waiting rollout has not.
+    4. A rollout with a phase has a `phase_index`, which is at least its `began_index`.
+    5. `began_index <= open_index` once it is open, and only an open rollout has `down`.
+    6. No index is above `modify_index`.
+    7. Only an ended rollout has `is_withdrawn`, `returns_to` or `carried_by`.
+    8. `first_number < number < carried_by`, for those that are set.
+    9. A rollout with `rejected_by` is aborted and withdrawn.
+
+    An application has at most one rollout that is waiting or running. `ServedRelease` names it.
+    """
+
+    # In every situation
     app: str
-    number: int = 0  # the number of its release
-    state: State = State.APPLIED
+    number: int = 0  # the number of its release; 0 until `apply` assigns it
+    state: State = State.APPLIED  # `transitions.py` says which state may follow
     # The two parts of `why`. They name no instance, because tokens that may not read instances see
     # them.
     reason: str = ""
@@ -162,61 +189,62 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: are refused if they are based on an older value.
     modify_index: int = 0
 
-    # What the release does to the application
+    # What the release does to the application. A queued rollout gets these afresh at its turn.
     revision: str = ""  # the revision's id; "" after a purge
     files_number: int = 0  # the release from which the files of the revision come
     former: int = 0  # the release that was current when this one was made
-    is_removal: bool = False
+    is_removal: bool = False  # whether the application loses its own revision
     rollback_of: int = 0  # for a rollback: the release to which it returns
     changes: tuple[int, ...] = ()  # only earlier versions set and read it
-    is_withdrawn: bool = False  # whether the release was rolled back, during the rollout or later
+    is_withdrawn: bool = False  # ended: whether it was rolled back, during the rollout or later
     is_immediate: bool = False  # all instances get the release at once, as with `-now`
 
     # The plan
-    after_approval: State = State.APPLIED  # the state in which it begins once approved
+    after_approval: State = State.APPLIED  # waiting: the state that the plan has predicted
+    #: Its steps and durations. It has no steps if the release is served at once.
     strategy: RolloutStrategy = msgspec.field(default=RolloutStrategy(), name="terms")
     #: The sets of profiles whose configuration does not change. All other sets count as changed.
     unchanged: tuple[Profiles, ...] = ()
     salt: str = ""  # shuffles the order in which instances get the release
-    # The leader updates the steps and gaps as instances come and go.
+    # While it is running, the leader updates the steps and gaps as instances come and go.
     planned_steps: tuple[Step, ...] = ()
     gaps: tuple[Gap, ...] = ()
     judges: tuple[str, ...] = ()  # the plugin judges on the leader when the release was made
 
     # The progress
-    began_index: int = 0  # the index at which the first step began
-    began_ms: int = 0
-    step: int = 0
+    began_index: int = 0  # the index at which it began to run, or to be monitored; else 0
+    began_ms: int = 0  # the wall-clock time at `began_index`
+    step: int = 0  # running: the position of the present step in `strategy.steps`
     phase: Phase = ""  # "" while the rollout needs no work from the leader
-    phase_index: int = 0  # the index at which the phase began
+    phase_index: int = 0  # with a phase: the index at which the phase began
     phase_ms: int = 0  # the wall-clock time at `phase_index`, only for display
     open_index: int = 0  # the index since which all readers get the release; 0 until then
-    returns_to: int = 0  # during a rollback: the release to which the instances return
-    is_paused: bool = False
-    ready_ms: int = 0  # the wall-clock time at which the bake began; passed to the judges
-    #: Why it waits for a judge or, in the queue, for harmed instances.
+    returns_to: int = 0  # ended and returning: the release to which the instances return
+    is_paused: bool = False  # running: no further instance gets the release
+    ready_ms: int = 0  # from the first bake: the wall-clock time at which the last bake began
+    #: Running: why it waits for a judge. Queued: why it waits for harmed instances.
     wait_reason: str = msgspec.field(default="", name="held")
 
     # Overlapping releases
     #: What the release sets, after what it carries on from the rollouts that it has replaced.
     edits: Annotated[tuple[Edit, ...], Since(2)] = ()
-    #: The later release that carries this release's change on, and whose result counts for both.
+    #: Ended: the later release that carries this change on, and whose result counts for both.
     carried_by: Annotated[int, Since(2)] = 0
-    #: Whether it brings the instances nothing new, and so takes over the running rollout's step.
+    #: At its beginning: it brings instances nothing new, and takes over the running rollout's step.
     keeps_step: Annotated[bool, Since(2)] = False
-    #: Whether it takes over the running rollout's pause. Earlier versions did not always set it.
+    #: At its beginning: it takes over that rollout's pause. Earlier versions did not always set it.
     keeps_pause: Annotated[bool, Since(2)] = False
     #: After `keeps_step`: the releases from this one up to `number` are the same for instances.
     first_number: Annotated[int, Since(2)] = 0
-    #: During a rollback beneath this running rollout: release -> the one its instances switch to.
+    #: Running, during a rollback beneath it: release -> the release that its instances switch to.
     switches: Annotated[dict[int, int], Since(2)] = {}
     is_queued: Annotated[bool, Since(2)] = False  # whether it is in `ServedRelease.queue`
-    is_approved: Annotated[bool, Since(2)] = False  # whether it was approved while it was queued
+    is_approved: Annotated[bool, Since(2)] = False  # queued: whether it was approved in the queue
 
-    #: The instances that were critical at `open_index`. They get the release, but have no vote.
+    #: Once it is open: the instances that were critical then. They get the release, but no vote.
     down: Annotated[tuple[Place, ...], Since(4)] = ()
 
-    #: The names of the people who have approved or rejected it. See `rights.signature_of`.
+    #: After waiting: the person who has approved or rejected it. See `permissions.signature_of`.
     approved_by: Annotated[str, Since(7)] = ""
     rejected_by: Annotated[str, Since(7)] = ""
 
@@ -259,7 +287,7 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def step_number(self) -> int:
         """The number of the present step as users see it. Steps without instances do not count."""
-        return max(1, sum(each.position <= self.step for each in self.planned_steps))
+        return max(1, sum(step.position <= self.step for step in self.planned_steps))
 
     @property
     def is_last_step(self) -> bool:
