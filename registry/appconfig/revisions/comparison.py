@@ -78,8 +78,8 @@ class Comparison(msgspec.Struct):
 
 def needed_objects(*revisions: Revision) -> set[str]:
     """Return the digests of the documents and schemas needed to merge and validate `revisions`."""
-    schemas = {file.digest for each in revisions for file in each.content.schemas}
-    return schemas | {layer.digest for each in revisions for layer in each.content.layers}
+    schemas = {file.digest for revision in revisions for file in revision.content.schemas}
+    return schemas | {layer.digest for revision in revisions for layer in revision.content.layers}
 
 
 def size_bytes_of(change: Change) -> int:
@@ -105,7 +105,7 @@ class Result(NamedTuple):
     def values(self) -> dict[str, object]:
         """Map each setting to its encoded value, and each unparsed file to its digest."""
         settings = self.configuration.settings()
-        values: dict[str, object] = {name: each.identity for name, each in settings.items()}
+        values: dict[str, object] = {name: setting.identity for name, setting in settings.items()}
         return values | {f"\0{name}": digest for name, digest in self.files.items()}
 
 
@@ -122,18 +122,21 @@ class Merger:
 
     def files_alone(self, revision: Revision, profiles: Profiles) -> Result:
         key = revision.content, profiles
-        if (found := self._of_files.get(key)) is None:
-            found = self._of_files[key] = self.result(Revision(revision.content), profiles)
-        return found
+        if (result := self._of_files.get(key)) is None:
+            result = self._of_files[key] = self.result(Revision(revision.content), profiles)
+        return result
 
     def sources(self, revision: Revision, profiles: Profiles) -> list[Source]:
         """Return what is merged for these profiles, with the values of new secrets."""
-        found = revision.sources(profiles, self.read)
-        return [replace(each, value=self._secrets.get(each.secret, each.value)) for each in found]
+        sources = revision.sources(profiles, self.read)
+        return [
+            replace(source, value=self._secrets.get(source.secret, source.value))
+            for source in sources
+        ]
 
     def result(self, revision: Revision, profiles: Profiles) -> Result:
         is_served = bool(revision.content.files)
-        files = {name: it.digest for name, it in revision.content.whole_files(profiles).items()}
+        files = {name: file.digest for name, file in revision.content.whole_files(profiles).items()}
         try:
             return Result(
                 self._merge(tuple(self.sources(revision, profiles))), files, "", is_served
@@ -147,14 +150,14 @@ class Merger:
 
         if result.error:
             return [result.error]
-        found = []
+        problems = []
         for file in revision.content.schemas:
             try:
                 errors = violations(self.read(file.digest), result.configuration)
-                found += [f"does not match {file.path}: {each}" for each in errors]
+                problems += [f"does not match {file.path}: {error}" for error in errors]
             except InvalidInput as error:
-                found.append(f"{file.path} is not a schema: {error}")
-        return found
+                problems.append(f"{file.path} is not a schema: {error}")
+        return problems
 
     def file_value(self, revision: Revision, profiles: Profiles, name: str) -> bytes | None:
         """Return a setting's JSON value in the files, ignoring overrides; None if it has none."""
@@ -180,9 +183,12 @@ def configurations(revision: Revision) -> list[Profiles]:
 
 def _combinations(pair: RevisionPair) -> list[Profiles]:
     """The sets of profiles that activate a changed document, such as "eu & prod"."""
-    old, new = ({it for it in each.content.layers if it.needs} for each in (pair.old, pair.new))
-    names = (sorted({each.profile, *each.needs} - {"", DEFAULT}) for each in old ^ new)
-    return sorted({tuple(each) for each in names if len(each) > 1})
+    old, new = (
+        {layer for layer in revision.content.layers if layer.needs}
+        for revision in (pair.old, pair.new)
+    )
+    names = (sorted({layer.profile, *layer.needs} - {"", DEFAULT}) for layer in old ^ new)
+    return sorted({tuple(profiles) for profiles in names if len(profiles) > 1})
 
 
 def _readers_of(revision: Revision, override: Override) -> list[Profiles]:
@@ -197,37 +203,43 @@ def readers_with(
     revision: Revision, override: Override, reported: list[Profiles]
 ) -> list[Profiles]:
     """Return the sets of profiles that an override applies to, with the reported sets."""
-    own = (each for each in reported if override.profile in revision.content.positions(each))
+    own = (
+        profiles
+        for profiles in reported
+        if override.profile in revision.content.positions(profiles)
+    )
     return list(dict.fromkeys((*_readers_of(revision, override), *own)))
 
 
 def compare(pair: RevisionPair, room_bytes: int) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
     merger = Merger(pair)
-    found = Comparison(room_bytes)
+    comparison = Comparison(room_bytes)
     validated = configurations(pair.new)
     listed = dict.fromkeys((*validated, *configurations(pair.old), *_combinations(pair)))
     for profiles in listed | dict.fromkeys([(), *pair.reported]):
         if _inputs(pair.old, profiles) == _inputs(pair.new, profiles):
-            found.unchanged.append(profiles)
+            comparison.unchanged.append(profiles)
             continue
         old = merger.result(pair.old, profiles)
         new = merger.result(pair.new, profiles)
         changes = _changed_settings(old.configuration, new.configuration)
         first = list(islice(changes, 1))  # it spares the digests
         is_changed = bool(first) or old.identity != new.identity
-        (found.changed if is_changed else found.unchanged).append(profiles)
+        (comparison.changed if is_changed else comparison.unchanged).append(profiles)
         if is_changed and (profiles in listed or len(profiles) > 1):
-            _add_changes(found, pair.app, profiles, chain(first, changes))
+            _add_changes(comparison, pair.app, profiles, chain(first, changes))
         if is_changed and profiles in listed and _is_emptied(merger, pair, profiles, new):
-            found.emptied.append(f"profile {label_of(*profiles)}")
+            comparison.emptied.append(f"profile {label_of(*profiles)}")
         if profiles in validated:
-            _add_problems(found, merger, pair, profiles, (old, new))
-            found.warnings += _override_warnings(profiles, old.configuration, new.configuration)
-    found.hidden = dict(_hidden_changes(merger, pair))
-    for texts in found.errors, found.override_errors, found.warnings:
+            _add_problems(comparison, merger, pair, profiles, (old, new))
+            comparison.warnings += _override_warnings(
+                profiles, old.configuration, new.configuration
+            )
+    comparison.hidden = dict(_hidden_changes(merger, pair))
+    for texts in comparison.errors, comparison.override_errors, comparison.warnings:
         del texts[ERRORS_MAX:]
-    return found
+    return comparison
 
 
 def _inputs(revision: Revision, profiles: Profiles) -> object:
@@ -240,10 +252,10 @@ def _inputs(revision: Revision, profiles: Profiles) -> object:
 def _is_emptied(merger: Merger, pair: RevisionPair, profiles: Profiles, new: Result) -> bool:
     """Whether the new files alone give these profiles nothing, although the old files did."""
     sources = new.configuration.sources
-    has_values = any(sources[each.layer].document for each in new.configuration.nodes)
+    has_values = any(sources[node.layer].document for node in new.configuration.nodes)
     if has_values or pair.old.content == pair.new.content:
         return False
-    before, after = (merger.files_alone(it, profiles) for it in (pair.old, pair.new))
+    before, after = (merger.files_alone(revision, profiles) for revision in (pair.old, pair.new))
     return after.is_empty and not before.is_empty
 
 
@@ -258,17 +270,17 @@ def _changed_settings(
 
 
 def _add_changes(
-    found: Comparison,
+    comparison: Comparison,
     app: str,
     profiles: Profiles,
     changes: Iterable[tuple[str, Setting | None, Setting | None]],
 ) -> None:
     for name, first, second in changes:
         change = Change(app, "", label_of(*profiles), name, _shown(first), _shown(second))
-        found.room_bytes -= size_bytes_of(change)
-        if found.room_bytes < 0:
+        comparison.room_bytes -= size_bytes_of(change)
+        if comparison.room_bytes < 0:
             return
-        found.changes.append(change)
+        comparison.changes.append(change)
 
 
 def _shown(setting: Setting | None) -> bytes | None:
@@ -276,7 +288,7 @@ def _shown(setting: Setting | None) -> bytes | None:
 
 
 def _add_problems(
-    found: Comparison,
+    comparison: Comparison,
     merger: Merger,
     pair: RevisionPair,
     profiles: Profiles,
@@ -291,9 +303,11 @@ def _add_problems(
         return
     known = merger.problems(pair.old, old) if pair.old.content.files else []
     of_files = merger.problems(pair.new, merger.files_alone(pair.new, profiles))
-    for each in (it for it in problems if it not in known):
-        texts = found.errors if new.error or each in of_files else found.override_errors
-        texts.append(f"profile {label_of(*profiles)}: {each}")
+    for problem in (text for text in problems if text not in known):
+        texts = (
+            comparison.errors if new.error or problem in of_files else comparison.override_errors
+        )
+        texts.append(f"profile {label_of(*profiles)}: {problem}")
 
 
 def _override_warnings(profiles: Profiles, old: Configuration, new: Configuration) -> Iterator[str]:
@@ -307,11 +321,14 @@ def _override_warnings(profiles: Profiles, old: Configuration, new: Configuratio
 def _hidden_changes(merger: Merger, pair: RevisionPair) -> Iterator[tuple[str, bytes | None]]:
     before, after = pair.old.content, pair.new.content
     has_other_files = cache(lambda profiles: before.select(profiles) != after.select(profiles))
-    for each in (it for it in pair.new.overrides if not it.secret):
-        for profiles in filter(has_other_files, _readers_of(pair.new, each)):
-            old, new = (merger.file_value(it, profiles, each.name) for it in (pair.old, pair.new))
+    for override in (override for override in pair.new.overrides if not override.secret):
+        for profiles in filter(has_other_files, _readers_of(pair.new, override)):
+            old, new = (
+                merger.file_value(revision, profiles, override.name)
+                for revision in (pair.old, pair.new)
+            )
             if old != new:
-                yield f"{label_of(each.profile)} {each.name}", new
+                yield f"{label_of(override.profile)} {override.name}", new
                 break
 
 
@@ -321,7 +338,7 @@ def file_values(pair: RevisionPair) -> list[bytes | None]:
 
     def value(override: Override) -> bytes | None:
         readers = _readers_of(pair.new, override)
-        values = (merger.file_value(pair.new, each, override.name) for each in readers)
+        values = (merger.file_value(pair.new, profiles, override.name) for profiles in readers)
         return next(filter(None, values), None)
 
     return list(map(value, pair.new.overrides))
@@ -342,11 +359,18 @@ def needs_approval(pair: RevisionPair) -> bool:
         # Include hidden secrets, and the values that secrets hide. A rollback needs no approval,
         # and combines the present secrets with earlier files and overrides.
         active = revision.content.positions(profiles)
-        secrets = {it.secret for it in revision.overrides if it.secret and it.profile in active}
-        plain = replace(revision, overrides=tuple(it for it in revision.overrides if not it.secret))
-        return secrets, [merger.result(it, profiles).identity for it in (revision, plain)]
+        secrets = {
+            override.secret
+            for override in revision.overrides
+            if override.secret and override.profile in active
+        }
+        plain = replace(
+            revision,
+            overrides=tuple(override for override in revision.overrides if not override.secret),
+        )
+        return secrets, [merger.result(variant, profiles).identity for variant in (revision, plain)]
 
-    return any(guarded(pair.old, each) != guarded(pair.new, each) for each in listed)
+    return any(guarded(pair.old, profiles) != guarded(pair.new, profiles) for profiles in listed)
 
 
 def differs(pair: RevisionPair) -> bool:
@@ -358,11 +382,18 @@ def differs(pair: RevisionPair) -> bool:
 
     def seen(revision: Revision, profiles: Profiles) -> object:
         active = revision.content.positions(profiles)
-        plain = (it for it in revision.overrides if not it.secret and it.profile in active)
+        plain = (
+            override
+            for override in revision.overrides
+            if not override.secret and override.profile in active
+        )
         files = merger.files_alone(revision, profiles)
-        return files.identity, {each.target: each.value for each in plain}
+        return files.identity, {override.target: override.value for override in plain}
 
-    return any(seen(pair.old, each) != seen(pair.new, each) for each in profiles_to_compare(pair))
+    return any(
+        seen(pair.old, profiles) != seen(pair.new, profiles)
+        for profiles in profiles_to_compare(pair)
+    )
 
 
 def profiles_to_compare(pair: RevisionPair) -> Iterable[Profiles]:

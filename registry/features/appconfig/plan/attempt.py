@@ -66,7 +66,9 @@ class Attempt:
 
     async def read[T](self, read: Callable[..., T], *args: Any) -> T:
         """Call `read(*args, reader)` in the background."""
-        return await in_background(lambda it: read(*args, ThrottledReader(self.snapshot, it)))
+        return await in_background(
+            lambda throttle: read(*args, ThrottledReader(self.snapshot, throttle))
+        )
 
     def validate_right(self, claims: Collection[str]) -> None:
         """Raise `PermissionDenied` unless the token may release these applications or claims."""
@@ -80,8 +82,8 @@ class Attempt:
 
         The error does not reveal a name that the token may not read.
         """
-        for each in claims:
-            validate_stored(self.permissions, "key", claim_prefix(each).decode(), "read")
+        for claim in claims:
+            validate_stored(self.permissions, "key", claim_prefix(claim).decode(), "read")
         self.validate_right(claims)
 
     async def differs(self, draft: AppDraft, old: Revision, new: Revision) -> bool:
@@ -97,8 +99,13 @@ class Attempt:
         """Return the two revisions with the profiles that the application's instances use."""
         used = profiles_in_use(draft.current, reader)
         if used:  # bad files may have made the only instance of a profile deregister
-            tried = (it.instance for it in canaries_in(last_rollback_of(draft.app, reader), reader))
-            used = sorted({*used, *(it.profiles for it in tried if it.profiles is not None)})
+            tried = (
+                canary.instance
+                for canary in canaries_in(last_rollback_of(draft.app, reader), reader)
+            )
+            used = sorted(
+                {*used, *(instance.profiles for instance in tried if instance.profiles is not None)}
+            )
         reported = used if len(used) <= comparison.REPORTED_MAX else []
         return replace(self.draft.pair(draft.app, old, new, reader), reported=reported)
 
@@ -120,7 +127,7 @@ class Attempt:
         if draft is None or not self.has_level_7:
             return None
         name = signature_of(self.snapshot, self.permissions.accessor)
-        return Rejection(draft.app, tuple(each.number for each in draft.rejected), name)
+        return Rejection(draft.app, tuple(rollout.number for rollout in draft.rejected), name)
 
     def load(self, app: str, reader: Reader) -> AppDraft:
         is_immediate = self.proposal.is_immediate or bool(self.proposal.rollback)

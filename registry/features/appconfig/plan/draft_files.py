@@ -95,11 +95,11 @@ def _released(repository: str, reader: Reader) -> Released:
     if get_repository(reader, repository).head:
         head = head_of(reader, repository)
         return Released(is_spring=True) if head.is_spring else Released.outside_spring(head.places)
-    own = (each for each in known_applications(reader) if each.repository == repository)
-    contents = [get_revision(reader, each.revision).content for each in own]
-    if any(each.prefers_first_file for each in contents):
+    own = (served for served in known_applications(reader) if served.repository == repository)
+    contents = [get_revision(reader, served.revision).content for served in own]
+    if any(content.prefers_first_file for content in contents):
         return Released(is_spring=True)
-    return Released.outside_spring(file for each in contents for file in each.files)
+    return Released.outside_spring(file for content in contents for file in content.files)
 
 
 def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[str, bytes]:
@@ -111,13 +111,15 @@ def _stored_files(attempt: Attempt, digests: set[str], reader: Reader) -> dict[s
     repository = get_repository(reader, attempt.proposal.repository)
     head = get_tree(reader, repository.tree)
     files = list(head.files) if may_read_claims(attempt.permissions, head.claims) else []
-    for each in known_applications(reader) if digests else ():
-        if each.repository == repository.name and may_read_folder(attempt.permissions, each.app):
-            files += get_revision(reader, each.revision).content.files
-    sizes = {each.digest: each.size_bytes for each in files if each.digest in digests}
+    for served in known_applications(reader) if digests else ():
+        if served.repository == repository.name and may_read_folder(
+            attempt.permissions, served.app
+        ):
+            files += get_revision(reader, served.revision).content.files
+    sizes = {file.digest: file.size_bytes for file in files if file.digest in digests}
     if sum(sizes.values()) > BYTES_MAX:
         raise uploads.too_large(f"{BYTES_MAX >> 20} MiB")
-    return {each: packed_object(reader, each) for each in sizes}
+    return {digest: packed_object(reader, digest) for digest in sizes}
 
 
 def _take_all(attempt: Attempt, tree: Tree, reader: Reader) -> None:
@@ -161,7 +163,11 @@ def _validate_same_directory(old: Tree, new: Tree) -> None:
     other layouts, the applications of the first directory stay as they are.
     """
     first, second = (
-        {PurePosixPath(it.path).stem: it.path for it in tree.places if set(it.owners) - {ANY}}
+        {
+            PurePosixPath(place.path).stem: place.path
+            for place in tree.places
+            if set(place.owners) - {ANY}
+        }
         for tree in (old, new)
     )
     if first and first.keys().isdisjoint(second) and (old.is_spring or new.is_spring):
@@ -179,7 +185,7 @@ def _take_some(attempt: Attempt, tree: Tree, reader: Reader) -> None:
         validate_name(app)
     attempt.validate_right(only)
     added = [app for app in only if served_release_of(reader, app).repository != name]
-    for app in (each for each in only if not tree.content_of(each).files):
+    for app in (wanted for wanted in only if not tree.content_of(wanted).files):
         if app in added or not attempt.proposal.prunes:
             raise InvalidInput(f"the directory has no application {app}")
         # Pruning would not remove the application: the last full release would still serve it.
@@ -291,8 +297,8 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
         else:
             draft.new = EMPTY
             draft.is_removal = True
-    removed = (each for each in attempt.draft.apps.values() if each.is_removal)
-    used = [f"{each.app} has {text}" for each in removed if (text := _losses(each, reader))]
+    removed = (draft for draft in attempt.draft.apps.values() if draft.is_removal)
+    used = [f"{draft.app} has {text}" for draft in removed if (text := _losses(draft, reader))]
     if used and not attempt.proposal.is_forced:
         raise Conflict(
             f"nothing was removed, because {first_few(used, _LOSSES_SHOWN_MAX)}. A removal cannot "
@@ -303,7 +309,7 @@ def draft_removal(attempt: Attempt, reader: Reader) -> None:
 def _losses(draft: AppDraft, reader: Reader) -> str:
     """Say what makes the removal of an application more than tidying up; "" if nothing does."""
     is_running = bool(instances_of_application(reader, draft.current))
-    has_secrets = draft.secret_targets or any(each.secret for each in draft.old.overrides)
+    has_secrets = draft.secret_targets or any(override.secret for override in draft.old.overrides)
     return " and ".join(["secrets"] * bool(has_secrets) + ["instances"] * is_running)
 
 

@@ -128,7 +128,7 @@ class Planner:
         if draft.rejected:
             self._describe_unfinished(draft.rejected[0], "ends")
         elif draft.pending and (draft.ends_pending or draft.remainder):
-            ended = [it.number for it in draft.running_edits if it not in draft.carried_edits]
+            ended = [edit.number for edit in draft.running_edits if edit not in draft.carried_edits]
             number = ended[0] if draft.remainder and ended else draft.pending.number
             self._describe_unfinished(replace(draft.pending, number=number), "ends")
         elif draft.overrules_queue:
@@ -140,9 +140,14 @@ class Planner:
         if proposal.is_immediate or proposal.rollback or draft.is_removal or draft.new is None:
             return None
         wanted = _values_of(draft.edit.repeat(draft.new, EMPTY))
-        for each in (it for it in draft.queue if replace(it.edits[0], number=0) == draft.edit):
-            if _values_of(draft.edit.repeat(get_revision(reader, each.revision), EMPTY)) == wanted:
-                return None if each.wait_reason and proposal.resumed else each
+        for queued in (
+            queued for queued in draft.queue if replace(queued.edits[0], number=0) == draft.edit
+        ):
+            if (
+                _values_of(draft.edit.repeat(get_revision(reader, queued.revision), EMPTY))
+                == wanted
+            ):
+                return None if queued.wait_reason and proposal.resumed else queued
         return None
 
     def _continues(self, draft: AppDraft) -> bool:
@@ -162,7 +167,7 @@ class Planner:
         attempt = self.attempt
         proposal = self.attempt.proposal
         has_files = draft.edit.has_files and not proposal.rollback
-        if has_files and not all(each.secret for each in new.overrides):
+        if has_files and not all(override.secret for override in new.overrides):
             pair = replace(await attempt.read(self._pair, draft, new), old=new)
             draft.new = new = await in_sandbox(
                 attempt.tenant, needless_overrides.without_contained, pair
@@ -182,11 +187,11 @@ class Planner:
         pair = await attempt.read(self._pair, draft, new)
         is_shown = await attempt.read(attempt.may_show, draft)
         room_bytes = self.room_bytes if is_shown else 0
-        found = await in_sandbox(attempt.tenant, comparison.compare, pair, room_bytes)
+        compared = await in_sandbox(attempt.tenant, comparison.compare, pair, room_bytes)
         if is_shown:
-            self._describe_values(draft, new, found)
+            self._describe_values(draft, new, compared)
         attempt.plan.has_more |= not is_shown
-        if self._is_stopped(draft, found):
+        if self._is_stopped(draft, compared):
             return
         blocker = None
         if has_files or (draft.is_removal and proposal.upload):
@@ -194,7 +199,7 @@ class Planner:
         if blocker and not blocker.ends_by_itself:
             await self._keep_back(draft, new, blocker)
             return
-        planned = await self._plan_rollout(draft, pair, found)
+        planned = await self._plan_rollout(draft, pair, compared)
         rollout = planned.rollout
         if blocker:
             rollout = replace(
@@ -233,23 +238,23 @@ class Planner:
             reported=reported_profiles(reader, draft.app)[: comparison.REPORTED_MAX],
         )
 
-    def _is_stopped(self, draft: AppDraft, found: Comparison) -> bool:
+    def _is_stopped(self, draft: AppDraft, compared: Comparison) -> bool:
         """Whether the application must stay on its present release.
 
         If so, the reason is added to the plan. A rollback or a removal is never stopped, and an
         invalid override raises `InvalidInput` instead.
         """
         proposal = self.attempt.proposal
-        errors = found.errors + ([] if draft.edit.has_files else found.override_errors)
+        errors = compared.errors + ([] if draft.edit.has_files else compared.override_errors)
         if errors and (proposal.assignments or (self.attempt.dequeued and not proposal.rollback)):
             raise InvalidInput(f"invalid configuration of {draft.app}: {errors[0]}")
         if not (proposal.upload or proposal.resumed) or draft.is_removal:
             return False
-        if found.errors:
-            self._stop(draft, "invalid", found.errors)
-        elif found.emptied and not proposal.prunes:
+        if compared.errors:
+            self._stop(draft, "invalid", compared.errors)
+        elif compared.emptied and not proposal.prunes:
             remedy = f"if you mean it, run `registry release apply -prune -app={draft.app}`"
-            text = f"it would have no values left ({found.emptied[0]}): {remedy}"
+            text = f"it would have no values left ({compared.emptied[0]}): {remedy}"
             self._stop(draft, "empty", [text])
         else:
             return False
@@ -267,7 +272,7 @@ class Planner:
         )
 
     async def _plan_rollout(
-        self, draft: AppDraft, pair: RevisionPair, found: Comparison
+        self, draft: AppDraft, pair: RevisionPair, compared: Comparison
     ) -> Planned:
         attempt = self.attempt
         proposal = self.attempt.proposal
@@ -278,14 +283,14 @@ class Planner:
             is_removal=draft.is_removal,
             rollback_of=draft.rollback_of,
             is_immediate=proposal.is_immediate,
-            unchanged=tuple(found.unchanged),
+            unchanged=tuple(compared.unchanged),
         )
         strategy = (
             (proposal.strategy or RolloutStrategy())
             .over(pair.new.content.strategy)
             .over(DEFAULT_STRATEGY)
         )
-        if reason := self._reason_to_skip(draft, found):
+        if reason := self._reason_to_skip(draft, compared):
             rollout = rollout.in_state(State.APPLIED, reason)
             return Planned(replace(rollout, strategy=replace(strategy, steps=())), [])
         for service in strategy.services:  # the rollout's outcome reveals the service's health
@@ -296,7 +301,7 @@ class Planner:
         rollout = replace(rollout, strategy=strategy, salt=salt, judges=self.judges)
         return await attempt.read(plan_rollout, rollout, self.attesting)
 
-    def _reason_to_skip(self, draft: AppDraft, found: Comparison) -> Reason | None:
+    def _reason_to_skip(self, draft: AppDraft, compared: Comparison) -> Reason | None:
         """Return why the release is served at once, without a rollout; None if it may need one."""
         if draft.rollback_of:
             return Reason("rollback", str(draft.rollback_of))
@@ -306,7 +311,7 @@ class Planner:
             return Reason(detail=_NO_FILES_YET)
         if not draft.old.content.files:
             return Reason("first")
-        if not found.changed:
+        if not compared.changed:
             return Reason("no-change")
         return Reason("immediate") if self.attempt.proposal.is_immediate else None
 
@@ -316,7 +321,7 @@ class Planner:
         pairs = [(draft.base, new)]
         if draft.pending or draft.queue:
             coming = await attempt.read(coming_revisions, draft)
-            pairs += ((each, draft.edit.repeat(new, each)) for each in coming)
+            pairs += ((revision, draft.edit.repeat(new, revision)) for revision in coming)
         for before, after in pairs:
             if before.content.approval or after.content.approval:
                 pair = await attempt.read(attempt.draft.pair, draft.app, before, after)
@@ -341,21 +346,21 @@ class Planner:
             )
         )
 
-    def _describe_values(self, draft: AppDraft, new: Revision, found: Comparison) -> None:
+    def _describe_values(self, draft: AppDraft, new: Revision, compared: Comparison) -> None:
         plan = self.attempt.plan
         proposal = self.attempt.proposal
-        self.room_bytes = found.room_bytes
-        plan.changes += found.changes
-        plan.warn(draft.app, *found.warnings, *found.override_errors)
+        self.room_bytes = compared.room_bytes
+        plan.changes += compared.changes
+        plan.warn(draft.app, *compared.warnings, *compared.override_errors)
         if proposal.rollback:
-            plan.warn(draft.app, *found.errors)
+            plan.warn(draft.app, *compared.errors)
         has_files = proposal.upload or proposal.resumed
         ending: DriftAction = "contained" if has_files and not draft.is_removal else "dropped"
-        for each in drift(draft.app, draft.base, new, ending):
-            key = f"{each.profile} {each.name}"
-            is_hiding = each.action == "kept" and key in found.hidden
+        for row in drift(draft.app, draft.base, new, ending):
+            key = f"{row.profile} {row.name}"
+            is_hiding = row.action == "kept" and key in compared.hidden
             plan.overrides.append(
-                replace(each, action="hides", file_value=found.hidden[key]) if is_hiding else each
+                replace(row, action="hides", file_value=compared.hidden[key]) if is_hiding else row
             )
 
     def _describe_rollout(
@@ -365,8 +370,12 @@ class Planner:
         goes_on = rollout.is_queued or draft.sets_aside or draft.carried_edits
 
         def names(taken: list[Instance]) -> list[str]:
-            shown = (each for each in taken[:_NAMED_MAX] if may_read_instance(permissions, each))
-            return [f"{each.id} ({each.node})" for each in shown]
+            shown = (
+                instance
+                for instance in taken[:_NAMED_MAX]
+                if may_read_instance(permissions, instance)
+            )
+            return [f"{instance.id} ({instance.node})" for instance in shown]
 
         steps = [
             ReleaseStepObject(step.position + 1, step.name, step.count, names(taken))
@@ -391,7 +400,9 @@ class Planner:
 
 def _refused_instance(draft: AppDraft, new: Revision, reader: Reader) -> str:
     """Return why the new revision would refuse a profile that an instance is served now, or ""."""
-    running = sorted({name for each in reported_profiles(reader, draft.app) for name in each})
+    running = sorted(
+        {name for profiles in reported_profiles(reader, draft.app) for name in profiles}
+    )
     typos = dict(typos_in(new, running)).items() - dict(typos_in(draft.old, running)).items()
     return typo_text(draft.app, *min(typos)) if typos else ""
 
@@ -405,9 +416,15 @@ def _guarded_sets(pair: RevisionPair, reader: Reader) -> list[Profiles]:
         return []
     contents = pair.old.content, pair.new.content
     reported = reported_profiles(reader, pair.app)
-    return [each for each in reported if any(is_guarded(it, each) for it in contents)]
+    return [
+        profiles
+        for profiles in reported
+        if any(is_guarded(content, profiles) for content in contents)
+    ]
 
 
 def _values_of(revision: Revision) -> object:
     """A revision without the times and the authors of its overrides."""
-    return revision.content, [(*it.target, it.value, it.secret) for it in revision.overrides]
+    return revision.content, [
+        (*override.target, override.value, override.secret) for override in revision.overrides
+    ]

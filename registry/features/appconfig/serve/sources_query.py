@@ -133,7 +133,7 @@ def choose_release(
         # leader is about to abort it.
         return Choice(current.number, None, ())
     pins = () if current.is_open and not activity.is_switching else activity.pins
-    revision = next((each.revision for each in pins if each.number == pin), None)
+    revision = next((group.revision for group in pins if group.number == pin), None)
     if revision is None and current.is_open:
         return Choice(current.rollout, current.rollout_revision, pins)
     return Choice(current.number if revision is None else pin, revision, pins)
@@ -167,8 +167,10 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Served]:
         # "default" needs no permission of its own: some clients always have to name a profile.
-        named = (each for each in self.profiles if each != DEFAULT)
-        if denial := _denial(permissions, (prefix_of(self.app, each) for each in ("", *named))):
+        named = (profile for profile in self.profiles if profile != DEFAULT)
+        if denial := _denial(
+            permissions, (prefix_of(self.app, profile) for profile in ("", *named))
+        ):
             return 0, denial
         current = served_release_of(reader, self.app)
         activity = activity_of(reader, self.app)
@@ -184,14 +186,14 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
             self.app, revision, partial(would_read_profile, permissions, self.app)
         )
         if refusal := unused.refusal(self.profiles):
-            found = Served(status=422, problem=refusal)
+            response = Served(status=422, problem=refusal)
         else:
-            found = self._find(permissions, reader, revision, current.repository)
+            response = self._find(permissions, reader, revision, current.repository)
         tried = get_rollout(reader, self.app, number) if is_canary else None
         served = replace(
-            found,
-            warning="" if found.problem else unused.warning(self.profiles),
-            pinned={} if self.instance else {each.number: each.hashes for each in pins},
+            response,
+            warning="" if response.problem else unused.warning(self.profiles),
+            pinned={} if self.instance else {group.number: group.hashes for group in pins},
             release=number,
             files_release=(tried or current).files_number,
             needs_report=lacks_approval(revision, self.profiles),
@@ -225,16 +227,18 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         canaries = (
             CANARIES.get(reader, *at, self.app) for at in activity.places if at[1] == wanted
         )
-        same = [each for each in canaries if each and each.instance.follows]
-        numbers = {fold(each.instance.node): each.number for each in same}
+        same = [canary for canary in canaries if canary and canary.instance.follows]
+        numbers = {fold(canary.instance.node): canary.number for canary in same}
         if fold(self.node) in numbers or not (same and self.is_node_guessed):
             return numbers.get(fold(self.node), 0)
-        services = sorted({self.app, *(each.instance.service for each in same)})
-        found = (each for name in services for each in with_ids(reader, [self.instance], name))
+        services = sorted({self.app, *(canary.instance.service for canary in same)})
+        instances = (
+            service for name in services for service in with_ids(reader, [self.instance], name)
+        )
         meant = {
-            numbers.get(fold(each.node), 0)
-            for each in found
-            if not (self.is_loopback and is_on_other_host(reader, each, self.node))
+            numbers.get(fold(service.node), 0)
+            for service in instances
+            if not (self.is_loopback and is_on_other_host(reader, service, self.node))
         }
         return meant.pop() if len(meant) == 1 else 0
 
@@ -245,9 +249,9 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
             return
         if not self.file:
             active = content.positions(self.profiles)
-            yield from (each for each in content.files if each.profile in active)
-        elif found := find_named(content, self.app, self.profiles, self.file):
-            yield found
+            yield from (file for file in content.files if file.profile in active)
+        elif file := find_named(content, self.app, self.profiles, self.file):
+            yield file
 
     def _find(
         self, permissions: Permissions, reader: Reader, revision: Revision, repository: str
@@ -259,11 +263,12 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
         # Build the sources with digests in place of the documents, so that hashing them is cheap.
-        found = revision.sources(self.profiles, str.encode)
+        hashed = revision.sources(self.profiles, str.encode)
         sources = (
-            replace(it, document=packed_object(reader, it.document.decode())) for it in found
+            replace(source, document=packed_object(reader, source.document.decode()))
+            for source in hashed
         )
-        return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(found)))
+        return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(hashed)))
 
     def _file(
         self, permissions: Permissions, reader: Reader, revision: Revision, repository: str
@@ -291,13 +296,13 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
     ) -> Served | None:
         """`nginx-prod.conf` beside `nginx.conf` is for `prod`, even if only others have `prod`."""
         hidden = {
-            it
-            for it in variant_profiles(revision.content, file)
-            if not would_read_profile(permissions, self.app, it)
+            profile
+            for profile in variant_profiles(revision.content, file)
+            if not would_read_profile(permissions, self.app, profile)
         }
         if hidden:
             hidden &= {*revision.profiles, *head_of(reader, repository).profiles} - {DEFAULT}
-        return _denial(permissions, (prefix_of(self.app, each) for each in sorted(hidden)))
+        return _denial(permissions, (prefix_of(self.app, profile) for profile in sorted(hidden)))
 
 
 class ListWholeFiles(ReadSources, tag="config-whole-files", frozen=True, kw_only=True):
@@ -312,7 +317,7 @@ class ListWholeFiles(ReadSources, tag="config-whole-files", frozen=True, kw_only
     ) -> Served:
         denial = partial(self._variant_denial, permissions, reader, revision, repository)
         files = revision.content.whole_files(self.profiles)
-        return Served(whole_files={name: it for name, it in files.items() if not denial(it)})
+        return Served(whole_files={name: file for name, file in files.items() if not denial(file)})
 
 
 def _missing(problem: str) -> Served:
