@@ -1,6 +1,6 @@
 """Decides which file a reader gets when it asks for one by name. All routes read through this.
 
-Only whole files are served by name. `registry/appconfig/revisions/comparison.py` compares other
+Only whole files are served by name. `revisions/comparison.py` compares other
 files by their merged values, so an edit that keeps those would reach all instances without a
 rollout or an approval.
 """

@@ -45,7 +45,7 @@ class Release(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     create_index: int
     time_ms: int
     author: Author | None = None
-    person: str = ""  # the author's identity (`rights.person_of`), to forbid self-approval
+    person: str = ""  # the author's identity (`permissions.person_of`), to forbid self-approval
     message: str = ""
     commit: str = ""  # the git commit
     commit_author: str = ""  # unverified text from the client, so approvals ignore it
