@@ -279,7 +279,7 @@ async def test_a_new_leader_replaces_an_unusable_snapshot(cluster: LocalCluster,
         assert not blank.driver.is_blank
 
 
-@pytest.mark.parametrize("piece", [b"damaged", zlib.compress(b"other")], ids=["bytes", "content"])
+@pytest.mark.parametrize("chunk", [b"damaged", zlib.compress(b"other")], ids=["bytes", "content"])
 async def test_the_leader_replaces_a_damaged_snapshot(chunk: bytes) -> None:
     rare = RaftSettings(election_timeout_ms=300, compaction_interval_ms=5)
     async with cluster_of(1, engine="one", raft=rare) as cluster:

@@ -17,7 +17,7 @@ from registry.features.appconfig.rollout.commands import AdvanceRollout
 from registry.features.appconfig.rollout.records import STARTING, Instance
 from registry.features.appconfig.store.branch_heads import RecordCommit
 from registry.features.appconfig.tables.commits import Commit
-from registry.features.kv.versions.commands import CHUNK, SetVersioning, TidyVersions
+from registry.features.kv.versions.commands import PIECE, SetVersioning, TidyVersions
 from registry.features.kv.versions.storage import Limits
 from registry.features.leases.state import RegisterLease
 from registry.features.mesh.entries import SetConfigEntry
@@ -115,7 +115,7 @@ def full() -> Replica:
         KvDelete(key=b"c"),
         KvSet(key=b"t/1"),
         KvDeleteTree(prefix=b"t/"),
-        *(KvSet(key=b"config/%d" % at) for at in range(2 * CHUNK)),
+        *(KvSet(key=b"config/%d" % at) for at in range(2 * PIECE)),
         KvDeleteTree(prefix=b"config/"),
         CreateQuery(
             query=PreparedQuery(
