@@ -139,7 +139,7 @@ def plan(call: Invocation) -> int:
 
     $ registry release plan config/
     """
-    _, answer = _plan_directory(call, {})
+    _, answer = _plan_directory(call, LocalDirectory(Path(call.only_argument("DIRECTORY"))), {})
     found = answer.value
     if call.wants_json:
         print_exact(answer.json)
@@ -180,9 +180,10 @@ def apply(call: Invocation) -> int:
     """
     if not call["m"]:
         raise UsageError("Missing -m with the reason for the release")
-    body, answer = _plan_directory(call, {"Message": call["m"]})
+    directory = LocalDirectory(Path(call.only_argument("DIRECTORY")))
+    body, answer = _plan_directory(call, directory, {"Message": call["m"]})
     found = answer.value
-    if not call["force"] and (error := overtaken_error(call, body["Commit"], found)):
+    if not call["force"] and (error := overtaken_error(call, directory, body["Commit"], found)):
         print(screen.plain(error), file=sys.stderr)
         return UNFINISHED
     review(call, found)
@@ -385,10 +386,9 @@ def _send_directory[Answer: (ManifestObject, ReleasePlanObject)](
 
 
 def _plan_directory(
-    call: Invocation, fields: dict[str, Any]
+    call: Invocation, directory: LocalDirectory, fields: dict[str, Any]
 ) -> tuple[dict[str, Any], Decoded[ReleasePlanObject]]:
     fields |= _terms(call)
-    directory = LocalDirectory(Path(call.only_argument("DIRECTORY")))
     if ignored := sorted(each for each in directory.ignored if not each.endswith("/")):
         warn(f"left out, since git ignores them: {screen.excerpt(', '.join(ignored))}")
     fields |= {

@@ -1,14 +1,17 @@
 """Lists, reads and writes the files of a release. The servers decide what each one means."""
 
 import base64
+import re
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from registry.appconfig.uploads import upload_of
 from registry.cli.command import CommandError, file_fails_as
 from registry.cli.release.plans import UNNAMED
 from registry.runtime.disk_tree import DiskTree, repository_name
+
+_COMMIT_ID: Final = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 
 
 class LocalDirectory(DiskTree):
@@ -20,6 +23,14 @@ class LocalDirectory(DiskTree):
             return ""
         head = self._git("rev-parse", "--quiet", "--verify", "HEAD").strip()
         return head and head + "-dirty" * bool(self._git("status", "--porcelain", "."))
+
+    def is_ancestor(self, commit: str, later: str) -> bool:
+        """Whether `later` descends from `commit`. False if this clone does not have `later`."""
+        if not _COMMIT_ID.fullmatch(later):  # any text may be stored as a release's commit
+            return False
+        if not self._git("rev-parse", "--quiet", "--verify", f"{later}^{{commit}}"):
+            return False
+        return self._git("merge-base", commit, later).strip() == commit
 
     def repository(self) -> str:
         """Return a name such as "example.com/shop/config", from git's remote and the subfolder.
