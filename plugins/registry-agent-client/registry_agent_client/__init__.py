@@ -5,6 +5,7 @@ package speaks only HTTP to an agent, and imports nothing of the server.
 """
 
 from .asgi import Lifespan
+from .changes import Changes
 from .client import Registry
 from .config import Config
 from .discovery import Discovery, Instance
@@ -19,15 +20,17 @@ from .errors import (
     Unavailable,
 )
 from .keys import Entry
-from .locks import Lock
+from .locks import Holder, Lock
 from .services import Service
-from .sync import SyncConfig, SyncDiscovery, SyncLock, SyncRegistry
+from .sync import SyncChanges, SyncConfig, SyncDiscovery, SyncLock, SyncRegistry
 
 __all__ = [
+    "Changes",
     "Config",
     "ConfigRejected",
     "Discovery",
     "Entry",
+    "Holder",
     "Instance",
     "Lifespan",
     "Lock",
@@ -39,6 +42,7 @@ __all__ = [
     "Registry",
     "RegistryError",
     "Service",
+    "SyncChanges",
     "SyncConfig",
     "SyncDiscovery",
     "SyncLock",

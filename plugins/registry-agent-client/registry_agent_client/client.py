@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypedDict, Unpack, overload
 
+from .changes import Changes
 from .config import Config, Follower, Source, Wanted, copy_identity, start_following
 from .connection import Connection
 from .discovery import Catalog, Discovery, Query
@@ -15,7 +16,15 @@ from .environment import VALUES_FILE
 from .errors import crash_name
 from .keys import Keys
 from .last_good import LastGood, OnDisk
-from .locks import DEFAULT_TTL, Contender, Lock, cancelled_when_lost
+from .locks import (
+    DEFAULT_TTL,
+    Contender,
+    Holder,
+    Lock,
+    cancelled_when_lost,
+    holder_changes,
+    read_holder,
+)
 from .portal import BlockFailed
 from .services import Registration, Service, ServiceOptions
 from .tasks import Tasks, Turns, logger
@@ -233,16 +242,36 @@ class Registry:
         return Discovery(self._catalog, Query(name, tag, datacenter))
 
     def lock(
-        self, name: str, *, ttl: Duration = DEFAULT_TTL, wait: Duration | None = None
+        self,
+        name: str,
+        *,
+        value: str | bytes = b"",
+        ttl: Duration = DEFAULT_TTL,
+        wait: Duration | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
         """Hold a lock during the block. If it is lost, cancel the block and raise `LockLost`.
 
         Waits for the lock through any outage, or raises `LockTimeout` or `Unavailable` after
-        `wait`; 0 tries once. `ttl` must be at least the servers' `session_ttl_min` (10 s).
+        `wait`; 0 tries once. `ttl` must be at least the servers' `session_ttl_min` (10 s). Others
+        can read `value` with `holder`, while the lock is held.
         """
-        return cancelled_when_lost(partial(self._lock_without_cancelling, name, ttl, wait))
+        return cancelled_when_lost(partial(self._lock_without_cancelling, name, value, ttl, wait))
 
     def _lock_without_cancelling(
-        self, name: str, ttl: Duration, wait: Duration | None, on_lost: Callable[[], None]
+        self,
+        name: str,
+        value: str | bytes,
+        ttl: Duration,
+        wait: Duration | None,
+        on_lost: Callable[[], None],
     ) -> AbstractAsyncContextManager[Lock]:
-        return Contender(self._connection, self._turns, name, ttl, on_lost).held(self._tasks, wait)
+        contender = Contender(self._connection, self._turns, name, ttl, value, on_lost)
+        return contender.held(self._tasks, wait)
+
+    async def holder(self, name: str) -> Holder | None:
+        """Return the holder of a lock, or None if it is free. Raises `Unavailable` or `Refused`."""
+        return await read_holder(self._connection, name)
+
+    def watch_holder(self, name: str) -> Changes[Holder | None]:
+        """Yield the result of `holder` now and after each change."""
+        return holder_changes(self._connection, name)

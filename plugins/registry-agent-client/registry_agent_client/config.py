@@ -1,7 +1,8 @@
 """Keeps an application's configuration current, and tells the agent which release is in use."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping
+import operator
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 from weakref import WeakSet
@@ -9,6 +10,7 @@ from weakref import WeakSet
 import httpx
 
 from . import threads
+from .changes import Changes, MemoryFeed
 from .client_rules.release_headers import ReleaseHeaders
 from .client_rules.reports import READ_IS_NO_REPORT, REPEAT_S, is_instance_known
 from .connection import Connection, Freshness, Outage, Parameters, Watch, path_of, status_error
@@ -90,10 +92,15 @@ class Config[T]:
         self._connection.validate_process()
         return self._status.value.error or self._freshness.error
 
-    def changes(self) -> AsyncGenerator[T]:
+    def changes(self) -> Changes[T]:
         """Yield `value` now and after each change. A slow reader skips to the newest one."""
         self._connection.validate_process()
-        return self._value.values()
+        # Compare by identity, because equal values may differ, as 1 and True do.
+        return Changes(MemoryFeed(self._latest, lambda: self.error, operator.is_))
+
+    async def _latest(self) -> Latest[T]:
+        self._connection.validate_process()
+        return self._value
 
 
 class Source[T]:

@@ -303,16 +303,15 @@ class Watch:
     async def next(self) -> httpx.Response:
         """Return the next answer, which may be unchanged. Raises `Unavailable` or `Refused`.
 
-        After an error, the next call backs off, and then makes a non-blocking read.
+        After an error, the next call backs off, and then makes a non-blocking read. A cancelled
+        call is no error.
         """
         if self._has_failed:
-            await pause(self._failures, at_least_s=self._asked_s)
-            self._asked_s = 0
-        # Forget the index until this read succeeds: after an error, the servers may have an older
-        # state with a lower index.
-        index, self._index = self._index, 0
-        self._failures = self._failures + 1
-        self._has_failed = True
+            # A cancelled pause is not repeated, or a caller with a short timeout would never read.
+            self._has_failed = False
+            asked_s, self._asked_s = self._asked_s, 0
+            await pause(self._failures, at_least_s=asked_s)
+        index = self._index
         started = now()
         try:
             response = await blocking_read(
@@ -326,6 +325,10 @@ class Watch:
             )
             self.freshness.answered(response)
         except RegistryError as error:
+            # Forget the index: the servers may now have an older state with a lower index.
+            self._index = 0
+            self._failures += 1
+            self._has_failed = True
             self.freshness.failed(error)
             self._outage.begin(error)
             self._asked_s = _asked_pause_s(error)
@@ -335,8 +338,7 @@ class Watch:
         self._index = found if found >= index else 0
         # If a blocking read returns early with the same index, back off to avoid a busy loop.
         self._has_failed = found == index and now() - started < self.freshness.wait_s / 2
-        if index and not self._has_failed:
-            self._failures = 0
+        self._failures = 0 if index and not self._has_failed else self._failures + 1
         return self._with_body(response)
 
     def _with_body(self, response: httpx.Response) -> httpx.Response:

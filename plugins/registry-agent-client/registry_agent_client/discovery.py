@@ -1,23 +1,27 @@
 """Finds the healthy instances of services, and keeps them in memory."""
 
 import asyncio
+import operator
 import random
 from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 import httpx
 import msgspec
 
+from .changes import Changes, MemoryFeed
 from .connection import Connection, Freshness, Watch, decode, path_of
 from .environment import url_host
 from .errors import NoInstance, RegistryError, Unavailable
 from .tasks import Latest, Tasks
 from .timing import Duration, seconds
 
-#: The maximum number of services watched at once. Each watch needs a connection, and an agent
-#: limits the connections per address.
+#: The maximum number of services watched at once, besides those whose changes are being read. Each
+#: watch needs a connection, and an agent limits the connections per address.
 FOLLOWED_MAX = 64
 #: The `wait` parameter of a blocking read. It is short so that an outage shows early. The agent's
 #: cache answers, so the servers get no extra load.
@@ -124,6 +128,7 @@ class Catalog:
         self._tasks = tasks
         self._followed: OrderedDict[Query, _Followed] = OrderedDict()
         self._inherited: dict[Query, tuple[Instance, ...]] = {}
+        self._readers = WeakKeyDictionary[object, Query]()  # the feeds that are in use
 
     def after_fork(self) -> None:
         """Restart each watch at its next use. Keep the parent's instances in case of an outage."""
@@ -136,6 +141,12 @@ class Catalog:
             await self._follow(query)
         self._followed.move_to_end(query)
         return self._followed[query].instances
+
+    def changes(self, query: Query) -> Changes[tuple[Instance, ...]]:
+        """Return an iterator. While it exists, the service stays followed. Any thread may call."""
+        feed = MemoryFeed(partial(self.instances, query), partial(self.error, query), operator.eq)
+        self._readers[feed] = query
+        return Changes(feed)
 
     def error(self, query: Query) -> str:
         followed = self._followed.get(query)
@@ -162,11 +173,11 @@ class Catalog:
             return  # a concurrent call has already started a watch
         task = self._tasks.start(_update(instances, watch))
         self._followed[query] = _Followed(instances, watch.freshness, task)
-        if len(self._followed) > FOLLOWED_MAX:
-            _, oldest = self._followed.popitem(last=False)
-            oldest.task.cancel()
-            # Wake any waiting `pick`, which then follows the service again.
-            oldest.instances.set(oldest.instances.value)
+        being_read = set(self._readers.values())
+        for oldest in [other for other in self._followed if other not in being_read][
+            :-FOLLOWED_MAX
+        ]:
+            self._followed.pop(oldest).task.cancel()
 
 
 async def _update(instances: Latest[tuple[Instance, ...]], watch: Watch) -> None:
@@ -197,19 +208,23 @@ class Discovery:
         """Return the instances that DNS returns, which include those with a warning."""
         return (await self._catalog.instances(self._query)).value
 
+    def changes(self) -> Changes[tuple[Instance, ...]]:
+        """Yield `instances()` now and after each change. A slow reader skips to the newest one."""
+        return self._catalog.changes(self._query)
+
     async def pick(self, *, wait: Duration = 0) -> Instance:
         """Return a random instance, by weight. Raises `NoInstance` if none appears in `wait`."""
         wait_s = seconds(wait)
-        found = await self._catalog.instances(self._query)
-        if not found.value:
+        instances = await self.instances()
+        if not instances:
+            changes = self.changes()
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
-                    while not found.value:
-                        await found.replaced()
-                        found = await self._catalog.instances(self._query)
-        if not found.value:
+                    while not instances:
+                        instances = await anext(changes)
+        if not instances:
             tag = f" with the tag {self._query.tag}" if self._query.tag else ""
             doubt = f", as far as is known: {self.error}" if self.error else ""
             raise NoInstance(f"the service {self._query.name} has no healthy instance{tag}{doubt}")
-        weights = [each.weight for each in found.value]
-        return random.choices(found.value, weights if any(weights) else None)[0]
+        weights = [instance.weight for instance in instances]
+        return random.choices(instances, weights if any(weights) else None)[0]

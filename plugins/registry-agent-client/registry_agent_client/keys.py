@@ -1,17 +1,17 @@
 """The key-value store."""
 
 import builtins
-from collections.abc import AsyncGenerator
-from contextlib import suppress
-from typing import Any, override
+from typing import Any, Literal, overload, override
 
 import httpx
 import msgspec
 
+from .changes import Changes, WatchFeed
 from .connection import Connection, Watch, decode, path_of
-from .errors import Unavailable
 
 KV = "/v1/kv"
+
+_RECURSE = {"recurse": ""}
 
 
 class Entry(msgspec.Struct, frozen=True, rename="pascal"):
@@ -47,6 +47,17 @@ def entry_of(response: httpx.Response) -> Entry | None:
     return next(iter(entries_of(response)), None)
 
 
+def encode_value(value: str | bytes) -> bytes:
+    body = value.encode() if isinstance(value, str) else value
+    if not isinstance(body, bytes):
+        raise TypeError(f"a value must be str or bytes, not {type(value).__name__}")
+    return body
+
+
+def _prefix_path(prefix: str) -> str:
+    return path_of(KV, prefix) if prefix else f"{KV}/"
+
+
 class Keys:
     """Reads and writes keys. All methods raise `Refused`, and `Unavailable` after the timeout.
 
@@ -63,9 +74,8 @@ class Keys:
 
     async def list(self, prefix: str = "") -> builtins.list[Entry]:
         """Return the entries whose keys start with `prefix`, sorted by key."""
-        path = path_of(KV, prefix) if prefix else f"{KV}/"
-        found = await self._connection.request("GET", path, {"recurse": ""}, accept=[404])
-        return entries_of(found)
+        path = _prefix_path(prefix)
+        return entries_of(await self._connection.request("GET", path, _RECURSE, accept=[404]))
 
     async def put(
         self, key: str, value: str | bytes, *, cas: int | None = None, flags: int = 0
@@ -75,9 +85,7 @@ class Keys:
         With `cas`, the key is written only if that is its `modify_index`. With `cas=0`, it is
         written only if it does not exist.
         """
-        body = value.encode() if isinstance(value, str) else value
-        if not isinstance(body, bytes):
-            raise TypeError(f"a value must be str or bytes, not {type(value).__name__}")
+        body = encode_value(value)
         parameters = {"cas": cas, "flags": flags or None}
         answer = await self._connection.request("PUT", path_of(KV, key), parameters, body)
         return decode(answer, bool)
@@ -87,42 +95,16 @@ class Keys:
         parameters = {"cas": cas, "recurse": "" if recurse else None}
         return decode(await self._connection.request("DELETE", path_of(KV, key), parameters), bool)
 
-    def watch(self, key: str) -> KeyWatch:
-        """Yield the entry now and after each change, through any outage; None while it is missing.
+    @overload
+    def watch(self, key: str, *, recurse: Literal[False] = False) -> Changes[Entry | None]: ...
 
-        Changes in quick succession may arrive as one.
-        """
-        return KeyWatch(Watch(self._connection, path_of(KV, key), {}, accept=[404]))
+    @overload
+    def watch(self, key: str, *, recurse: Literal[True]) -> Changes[builtins.list[Entry]]: ...
 
-
-class KeyWatch(AsyncGenerator[Entry | None]):
-    """Iterates over a key's changes. It sends requests only while the caller awaits a change."""
-
-    def __init__(self, watch: Watch) -> None:
-        self._freshness = watch.freshness
-        self._entries = _versions(watch)
-
-    @property
-    def error(self) -> str:
-        """Why the last entry may be out of date; "" if it is current."""
-        return self._freshness.error
-
-    @override
-    async def asend(self, value: None) -> Entry | None:
-        return await self._entries.asend(value)
-
-    @override
-    async def athrow(self, *error: Any) -> Entry | None:
-        return await self._entries.athrow(*error)
-
-
-async def _versions(watch: Watch) -> AsyncGenerator[Entry | None]:
-    known = entry_of(await watch.first())
-    yield known
-    while True:
-        entry = known
-        with suppress(Unavailable):
-            entry = entry_of(await watch.next())
-        if entry != known:
-            known = entry
-            yield entry
+    def watch(self, key: str, *, recurse: bool = False) -> Changes[Any]:
+        """Yield the result of `get` now and after each change; with `recurse`, that of `list`."""
+        if recurse:
+            watch = Watch(self._connection, _prefix_path(key), _RECURSE, accept=[404])
+            return Changes(WatchFeed(watch, entries_of))
+        watch = Watch(self._connection, path_of(KV, key), {}, accept=[404])
+        return Changes(WatchFeed(watch, entry_of))

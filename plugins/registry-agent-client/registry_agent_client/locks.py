@@ -9,9 +9,12 @@ import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
+from typing import override
 
+import httpx
 import msgspec
 
+from .changes import Changes, WatchFeed
 from .client_rules.locks import DEFAULT_TTL_S, KEY_NAME, LOCK_FLAGS, LockTimes
 from .connection import (
     CLEANUP_S,
@@ -24,7 +27,7 @@ from .connection import (
     path_of,
 )
 from .errors import LockLost, LockTimeout, Refused, RegistryError, Unavailable
-from .keys import KV, Entry, entry_of
+from .keys import KV, Entry, encode_value, entry_of
 from .tasks import Tasks, Turns, logger
 from .timing import Duration, api_duration, now, pause, seconds
 
@@ -33,6 +36,50 @@ DEFAULT_TTL = f"{DEFAULT_TTL_S}s"
 TTL_MAX_S = 60
 
 _CONSISTENT = {"consistent": ""}
+
+
+class Holder(msgspec.Struct, frozen=True):
+    """The holder of a lock, as others see it: the value that it gave, and its `Lock.fence`."""
+
+    value: bytes
+    fence: int
+
+    @property
+    def text(self) -> str:
+        """The value as UTF-8."""
+        return self.value.decode()
+
+    @override
+    def __repr__(self) -> str:
+        # Leave out the value, which may be a secret.
+        return f"Holder(fence={self.fence})"
+
+
+async def read_holder(connection: Connection, name: str) -> Holder | None:
+    return _holder_of(await connection.request("GET", _path_of(name), _CONSISTENT, accept=[404]))
+
+
+def holder_changes(connection: Connection, name: str) -> Changes[Holder | None]:
+    watch = Watch(connection, _path_of(name), _CONSISTENT, accept=[404])
+    return Changes(WatchFeed(watch, _holder_of))
+
+
+def _path_of(name: str) -> str:
+    return path_of(KV, f"{name.strip('/')}/{KEY_NAME}")
+
+
+def _lock_entry_of(response: httpx.Response) -> Entry | None:
+    """Return the entry of a lock's key. Raises `Refused` if the key has another use."""
+    entry = entry_of(response)
+    if entry and entry.flags != LOCK_FLAGS:
+        raise Refused(f"the key {entry.key} is not a lock; choose another name", 409)
+    return entry
+
+
+def _holder_of(response: httpx.Response) -> Holder | None:
+    entry = _lock_entry_of(response)
+    # The key keeps the value of a holder whose session has ended.
+    return Holder(entry.value, entry.modify_index) if entry and entry.session else None
 
 
 class _Created(msgspec.Struct):
@@ -97,6 +144,7 @@ class Contender:
         turns: Turns,
         name: str,
         ttl: Duration,
+        value: str | bytes,
         on_lost: Callable[[], None],
     ) -> None:
         if not 0 < seconds(ttl) <= TTL_MAX_S:
@@ -104,7 +152,8 @@ class Contender:
         self._connection = connection
         self._name = name
         self._on_lost = on_lost
-        self._path = path_of(KV, f"{name.strip('/')}/{KEY_NAME}")
+        self._path = _path_of(name)
+        self._value = encode_value(value)
         self._turn = turns.of(self._path)
         self._session = _Session(connection, f"Lock at '{name}'", seconds(ttl))
         self._fence = 0
@@ -170,7 +219,7 @@ class Contender:
         entry, index = await self._read()
         if not (entry and entry.session):
             await self._connection.send(
-                "PUT", self._path, {"acquire": session.id, "flags": LOCK_FLAGS}
+                "PUT", self._path, {"acquire": session.id, "flags": LOCK_FLAGS}, self._value
             )
             entry, index = await self._read()
         if entry and entry.session == session.id:
@@ -186,10 +235,7 @@ class Contender:
 
     async def _read(self, index: int = 0, wait_s: float = 0) -> tuple[Entry | None, int]:
         found = await blocking_read(self._connection, self._path, _CONSISTENT, index, wait_s, [404])
-        entry = entry_of(found)
-        if entry and entry.flags != LOCK_FLAGS:
-            raise Refused(f"the key {entry.key} is not a lock; choose another name", 409)
-        return entry, index_of(found)
+        return _lock_entry_of(found), index_of(found)
 
     def _why_lost(self) -> str:
         if os.getpid() != self._pid:

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from functools import partial
 
@@ -141,15 +141,6 @@ class Portal:
             leave(BlockFailed(crash_name(error)))
             raise
         leave(None)
-
-    def iterate[T](self, values: AsyncGenerator[T]) -> Generator[T]:
-        """Yield the values of an async generator, until it ends or the portal closes."""
-        while True:
-            try:
-                value = self.call(values.__anext__)
-            except StopAsyncIteration, Closed:
-                return
-            yield value
 
 
 class BlockFailed(Exception):

@@ -9,18 +9,46 @@ import builtins
 import os
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import ExitStack, contextmanager
-from typing import Any, Self, Unpack, overload, override
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Literal, Self, Unpack, overload, override
 
 from . import gunicorn_server, signals, threads
+from .changes import Changes
 from .client import ClientOptions, ConfigOptions, Registry
 from .config import Config
 from .discovery import Discovery, Instance
-from .keys import Entry, Keys, KeyWatch
-from .locks import DEFAULT_TTL, Lock
+from .errors import Closed
+from .keys import Entry, Keys
+from .locks import DEFAULT_TTL, Holder, Lock
 from .portal import Portal
 from .services import Registration, Service, ServiceOptions
 from .timing import Duration, seconds
+
+
+class SyncChanges[T](Generator[T]):
+    """`Changes` for synchronous code. The iteration ends when the client closes."""
+
+    def __init__(self, portal: Portal, changes: Changes[T]) -> None:
+        self._portal = portal
+        self._changes = changes
+        self._is_closed = False
+
+    @property
+    def error(self) -> str:
+        self._portal.resume()
+        return self._changes.error
+
+    @override
+    def send(self, value: None) -> T:
+        if not self._is_closed:
+            with suppress(Closed):
+                return self._portal.call(self._changes.asend, value)
+        raise StopIteration
+
+    @override
+    def throw(self, *error: Any) -> T:
+        self._is_closed = True
+        return super().throw(*error)  # raises the error
 
 
 class SyncKeys:
@@ -42,30 +70,15 @@ class SyncKeys:
     def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> bool:
         return self._portal.call(self._keys.delete, key, cas=cas, recurse=recurse)
 
-    def watch(self, key: str) -> SyncKeyWatch:
-        return SyncKeyWatch(self._portal, self._keys.watch(key))
+    @overload
+    def watch(self, key: str, *, recurse: Literal[False] = False) -> SyncChanges[Entry | None]: ...
 
+    @overload
+    def watch(self, key: str, *, recurse: Literal[True]) -> SyncChanges[builtins.list[Entry]]: ...
 
-class SyncKeyWatch(Generator[Entry | None]):
-    """`KeyWatch` for synchronous code."""
-
-    def __init__(self, portal: Portal, watch: KeyWatch) -> None:
-        self._portal = portal
-        self._watch = watch
-        self._entries = portal.iterate(watch)
-
-    @property
-    def error(self) -> str:
-        self._portal.resume()
-        return self._watch.error
-
-    @override
-    def send(self, value: None) -> Entry | None:
-        return self._entries.send(value)
-
-    @override
-    def throw(self, *error: Any) -> Entry | None:
-        return self._entries.throw(*error)
+    def watch(self, key: str, *, recurse: bool = False) -> SyncChanges[Any]:
+        changes = self._keys.watch(key, recurse=True) if recurse else self._keys.watch(key)
+        return SyncChanges[Any](self._portal, changes)
 
 
 class SyncConfig[T]:
@@ -92,8 +105,8 @@ class SyncConfig[T]:
     def error(self) -> str:
         return self._current.error
 
-    def changes(self) -> Generator[T]:
-        return self._portal.iterate(self._current.changes())
+    def changes(self) -> SyncChanges[T]:
+        return SyncChanges(self._portal, self._current.changes())
 
 
 class SyncDiscovery:
@@ -110,6 +123,9 @@ class SyncDiscovery:
 
     def instances(self) -> tuple[Instance, ...]:
         return self._portal.call(self._discovery.instances)
+
+    def changes(self) -> SyncChanges[tuple[Instance, ...]]:
+        return SyncChanges(self._portal, self._discovery.changes())
 
     def pick(self, *, wait: Duration = 0) -> Instance:
         return self._portal.call(self._discovery.pick, wait=wait)
@@ -235,14 +251,25 @@ class SyncRegistry:
 
     @contextmanager
     def lock(
-        self, name: str, *, ttl: Duration = DEFAULT_TTL, wait: Duration | None = None
+        self,
+        name: str,
+        *,
+        value: str | bytes = b"",
+        ttl: Duration = DEFAULT_TTL,
+        wait: Duration | None = None,
     ) -> Iterator[SyncLock]:
         """Hold a lock during the block, and raise `LockLost` at its end if it was lost."""
         lost = threads.Event()
-        holding = self._registry._lock_without_cancelling(name, ttl, wait, lost.set)
+        holding = self._registry._lock_without_cancelling(name, value, ttl, wait, lost.set)
         with self._portal.enter(holding) as lock:
             yield SyncLock(lock, lost)
             lock.check()  # a forked child never exits `holding`, so check here too
+
+    def holder(self, name: str) -> Holder | None:
+        return self._portal.call(self._registry.holder, name)
+
+    def watch_holder(self, name: str) -> SyncChanges[Holder | None]:
+        return SyncChanges(self._portal, self._registry.watch_holder(name))
 
 
 #: The clients that are not closed yet.

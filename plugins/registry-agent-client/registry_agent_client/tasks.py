@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Coroutine
+from collections.abc import Coroutine
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -78,7 +78,6 @@ class Latest[T]:
 
     def __init__(self, value: T) -> None:
         self.value = value
-        self._version = 0
         self._replaced = asyncio.Event()
 
     def after_fork(self) -> None:
@@ -88,18 +87,9 @@ class Latest[T]:
 
     def set(self, value: T) -> None:
         self.value = value
-        self._version += 1
         self._replaced.set()
         self._replaced = asyncio.Event()
 
     async def replaced(self) -> None:
         """Wait for the next `set`."""
         await self._replaced.wait()
-
-    async def values(self) -> AsyncGenerator[T]:
-        """Yield the value now and after each `set`. A slow reader skips to the newest one."""
-        while True:
-            version = self._version
-            yield self.value
-            if version == self._version:
-                await self.replaced()

@@ -64,6 +64,25 @@ SCENES = {
             in_child(discover_and_watch)
             assert {"port": 5} in changes
     """,
+    "a child goes on with each iterator, also one on which a thread of the parent waits": """
+        def follow():
+            with registry.service(name, port=80), registry.lock(name, value="child", ttl="60s"):
+                assert [instance.port for instance in next(instances)] == [80]
+                assert next(holders).text == "child"
+                assert [entry.key for entry in next(entries)] == [f"{name}/.lock"]
+                assert instances.error == holders.error == entries.error == ""
+
+        import warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # about the fork beside a thread
+        with SyncRegistry() as registry:
+            instances, holders = registry.discover(name).changes(), registry.watch_holder(name)
+            entries = registry.kv.watch(f"{name}/", recurse=True)
+            assert (next(instances), next(holders), next(entries)) == ((), None, [])
+            threading.Thread(target=list, args=[instances]).start()
+            latest = next(iter(registry._registry._catalog._followed.values())).instances
+            wait_until(lambda: latest._replaced._waiters, "the thread's wait")
+            in_child(follow)
+    """,
     "the exit of a child takes nothing from its parent": """
         with (
             SyncRegistry() as registry,
