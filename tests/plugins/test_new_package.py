@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from registry.plugins.discovery import IGNORE_VARIABLE
 from registry.testing.process import AgentProcess, wait_until
 from support.plugins.packages import install_from, install_registry
 
@@ -116,3 +117,24 @@ def test_a_new_package_extends_the_registry(
         assert agent.client.get("/v1/kv/a?raw").body == b"kept"
         assert (agent.data_dir / "store" / "log").is_file()
     assert site.digest("registry") == before
+
+
+@pytest.mark.slow
+def test_the_printed_steps_work_in_a_fresh_environment(tmp_path):
+    new = [sys.executable, "-m", "registry", "plugins", "new", "-dir=my plugins", "ours"]
+    printed = subprocess.check_output(new, cwd=tmp_path, text=True)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "fresh"], check=True)
+    variables = {
+        "PATH": f"{tmp_path}/fresh/bin:{os.defpath}",
+        "HOME": str(tmp_path),
+        "PYTEST_DEBUG_TEMPROOT": str(tmp_path),  # else it deletes the files of earlier runs
+        IGNORE_VARIABLE: os.environ.get(IGNORE_VARIABLE, ""),
+        # The registry's environment has setuptools and pytest, so pip needs no network.
+        "PIP_NO_INDEX": "1",
+        "PIP_NO_BUILD_ISOLATION": "0",
+    }
+    steps = ["sh", "-ec", printed.partition("To try it:")[2]]
+    done = subprocess.run(steps, cwd=tmp_path, env=variables, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-5000:]
+    assert " passed" in done.stdout
+    assert "registry_check_types" in done.stdout

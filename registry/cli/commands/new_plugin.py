@@ -1,12 +1,19 @@
 """`plugins new`: creates a working plugin package as a starting point."""
 
+import json
 import re
+import shlex
+import sys
+import sysconfig
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from string import Template
 from typing import NamedTuple
 
-from registry.cli.command import PROGRAM, CommandError, Invocation, command
+import msgspec
+
+import registry
+from registry.cli.command import CommandError, Invocation, command
 from registry.cli.table import COMMANDS
 from registry.plugins.hook_discovery import HOOK_NAMES
 from registry.values.text.goflags import Flag
@@ -89,7 +96,27 @@ def new(call: Invocation) -> None:
         target.parent.mkdir(exist_ok=True)
         target.write_text(text, encoding="utf-8")
     print(f"Created {root}. To try it:\n")
-    print(f"    cd {root}\n    pip install -e '.[test]'\n    pytest\n    {PROGRAM} plugins check .")
+    for step in _first_steps(root):
+        print(f"    {step}")
+
+
+def _first_steps(root: Path) -> Iterator[str]:
+    """Yield the shell commands that test a new package in a virtual environment of its own.
+
+    The tests need the registry, which is on no package index. So the environment gets this
+    installation's Python, and a `.pth` file that adds its packages.
+    """
+    # The two directories differ if the registry runs from a clone.
+    directories = {str(Path(package.__path__[0]).parent): None for package in (msgspec, registry)}
+    calls = [f"site.addsitedir({json.dumps(path, ensure_ascii=False)})" for path in directories]
+    code = "; ".join(["import site", *calls])
+    packages = sysconfig.get_path("purelib", "venv", {"base": ".venv"})
+    yield f"cd {shlex.quote(str(root))}"
+    yield f"{shlex.quote(sys.executable)} -m venv .venv"
+    yield f"echo {shlex.quote(code)} > {packages}/registry.pth"
+    yield ".venv/bin/pip install -e '.[test]'"
+    yield ".venv/bin/python -m pytest"
+    yield ".venv/bin/python -m registry plugins check ."
 
 
 def _validate(name: str, parts: Iterable[str]) -> None:
