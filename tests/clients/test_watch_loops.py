@@ -7,7 +7,7 @@ import pytest
 
 from registry.testing.agent_thread import agent_thread
 from support.network.cable import cable_to
-from support.platforms.client_packages import need
+from support.platforms.client_packages import GO_FLAGS, need
 from support.timing.waiting import until
 from tools.docs.blocks import DOCS, blocks
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 def command_for(file):
     if file.suffix == ".mjs":
         return [need("node"), file]
-    subprocess.run([need("go"), "build", file], cwd=file.parent, check=True)
+    subprocess.run([need("go"), "build", *GO_FLAGS, file], cwd=file.parent, check=True)
     return [file.with_suffix("")]
 
 
