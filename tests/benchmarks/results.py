@@ -104,6 +104,7 @@ class Cost(Struct):
     cpu_ms: float = 0
     peak_mib: float = 0
     error: str = ""
+    wait_ms: float = 0  # the median time on the clock, for a job that is timed
 
 
 class WideRow(Struct):

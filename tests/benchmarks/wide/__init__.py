@@ -7,12 +7,13 @@ A *world* is a set of agents with generated data, and its *jobs* are what users 
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
-from benchmarks.wide import access, catalog, directories, keys, releases
+from benchmarks.wide import access, catalog, directories, keys, releases, templates
 from benchmarks.wide.site import World
 
 NAME = "wide"
 
 WORLDS = [*keys.WORLDS, *catalog.WORLDS, *access.WORLDS, *directories.WORLDS, *releases.WORLDS]
+WORLDS += templates.WORLDS
 
 
 def worlds_with(patterns: str) -> Iterator[World]:

@@ -63,5 +63,8 @@ def markdown(rows: list[WideRow]) -> str:
             f"Of {len(ratios)} ratios, {low} are below 0.7. Their geometric mean is {mean:.2f}.",
         )
     for row in rows:
+        for side, costs in row.costs.items():
+            if waits := [cost.wait_ms for cost in costs if cost.wait_ms]:
+                lines.append(f"- `{row.name}` took {both(waits, ',.0f')} ms ({side})")
         lines += (f"- `{row.name}` failed ({side}): {it!r}" for side, it in row.errors.items())
     return "\n".join(lines)

@@ -4,15 +4,16 @@ import json
 import os
 import random
 import re
+import statistics
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from itertools import batched, count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 from benchmarks import scenes
 from benchmarks.agents import MASTER, Bench, Fleet, cpu_seconds
@@ -44,6 +45,21 @@ class Site:
     def __post_init__(self) -> None:
         self.turns = count(1)
         self.directory = self.side.front.directory
+        self._followers: list[subprocess.Popen[bytes]] = []
+
+    def start(self, *arguments: str) -> None:
+        """Start a program that runs until the world ends. Its CPU time counts for each job."""
+        with (self.directory / "followers.log").open("ab") as log:
+            self._followers.append(self._spawn(arguments, log))
+
+    def cpu_seconds(self) -> float:
+        pids = *self.side.fleet.pids(), *(process.pid for process in self._followers)
+        return sum(map(cpu_seconds, pids))
+
+    def close(self) -> None:
+        for process in self._followers:
+            process.kill()
+            process.wait()
 
     def get(self, path: str, least: int = 1) -> None:
         """Read a path, and check that the answer has at least this many items."""
@@ -67,15 +83,18 @@ class Site:
         """Run a program that uses the Python client of this environment."""
         self._run([sys.executable, "-P", "-c", source], (0,))
 
-    def _run(self, arguments: list[str], statuses: Sequence[int]) -> None:
+    def _spawn(self, arguments: Sequence[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         environment = {**self.side.fleet.program.environment, "CHECKPOINT_DISABLE": "1"}
         environment["CONSUL_HTTP_ADDR"] = self.side.front.address
         environment["XDG_CACHE_HOME"] = environment["XDG_STATE_HOME"] = str(self.directory)
         if self.side.tokens:
             environment["CONSUL_HTTP_TOKEN"] = MASTER
+        streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+        return subprocess.Popen(arguments, env=environment, cwd=self.directory, **streams)
+
+    def _run(self, arguments: list[str], statuses: Sequence[int]) -> None:
         with (self.directory / "output").open("w+b") as output:
-            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-            process = subprocess.Popen(arguments, env=environment, cwd=self.directory, **streams)
+            process = self._spawn(arguments, output)
             _, status, usage = os.wait4(process.pid, 0)
             process.returncode = os.waitstatus_to_exitcode(status)
         if process.returncode not in statuses:
@@ -90,6 +109,7 @@ class Job(NamedTuple):
     #: Runs before each repetition and is not counted, such as a write that outdates caches.
     before: Callable[[Site], object] = lambda site: None
     has_peer: bool = True
+    is_timed: bool = False  # whether the report also has the time that a user waits
 
 
 class World(NamedTuple):
@@ -112,9 +132,9 @@ def measure(
     jobs = {world.name_of(job): job for job in world.jobs if is_ours or job.has_peer}
     if not jobs:
         return {}
-    with closing(Fleet(program, bench)) as fleet:
+    with closing(Fleet(program, bench)) as fleet, ExitStack() as stack:
         try:
-            site = Site(world.scene(fleet), size, random.Random(seed))
+            site = stack.enter_context(closing(Site(world.scene(fleet), size, random.Random(seed))))
             world.fill(site)
         except (OSError, RuntimeError) as error:
             return dict.fromkeys(jobs, Cost(error=f"while preparing: {error}"))
@@ -137,15 +157,19 @@ def _cost(site: Site, job: Job) -> Cost:
         with suppress(OSError):
             each.with_name("clear_refs").write_text("5")  # forgets the peak
     times: list[float] = []
+    waits: list[float] = []
     with site.side.profiled():
         while len(times) < _REPEATS and (len(times) < 2 or sum(times) < _ENOUGH_S):
             job.before(site)
             time.sleep(_SETTLING_S)
-            site.caller_s = -sum(map(cpu_seconds, fleet.pids()))
+            site.caller_s = -site.cpu_seconds()
+            began_s = time.monotonic()
             job.run(site)
+            waits.append(time.monotonic() - began_s)
             time.sleep(_SETTLING_S)
-            times.append(site.caller_s + sum(map(cpu_seconds, fleet.pids())))
-    return Cost(1000 * sum(times) / len(times), max(map(_peak_mib, statuses)))
+            times.append(site.caller_s + site.cpu_seconds())
+    wait_ms = 1000 * statistics.median(waits) if job.is_timed else 0
+    return Cost(1000 * statistics.mean(times), max(map(_peak_mib, statuses)), wait_ms=wait_ms)
 
 
 def _peak_mib(status: Path) -> float:
