@@ -182,6 +182,8 @@ class ReleasePlanObject(ReleaseOutcomeObject, frozen=True, kw_only=True):
     files are `Missing`, nothing else is known yet: ask again with their content. A rollback has
     `Choices` if a release waits for approval, and the request names neither `Release` nor `To`.
     Its `ChangedProfiles` are the reported sets of profiles whose values or whole files change.
+
+    `MessageIsOptional` tells a client not to ask for a reason, as on a developer's own agent.
     """
 
     missing: list[str]
@@ -192,3 +194,4 @@ class ReleasePlanObject(ReleaseOutcomeObject, frozen=True, kw_only=True):
     more: bool
     choices: list[RollbackChoiceObject] = msgspec.field(default_factory=list)
     changed_profiles: list[str] = msgspec.field(default_factory=list)
+    message_is_optional: bool = False

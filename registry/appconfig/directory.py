@@ -8,9 +8,10 @@ A server gets its `Directory` from `parse`. It then calls the same rules as the 
 by one, because it adds what only a cluster knows: overrides, secrets, instances and permissions.
 """
 
+import sys
 import zlib
-from collections.abc import Iterable
-from typing import Final, Literal, NamedTuple
+from collections.abc import Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -19,7 +20,11 @@ from registry.appconfig.files.profile_selection import MANIFEST
 from registry.appconfig.files.tree import UNRELEASED, Released, Tree
 from registry.appconfig.output.document import Written, as_document
 from registry.appconfig.output.named_files import file_refusal, find_named, missing_text
-from registry.appconfig.output.requests import requested_profiles, unconfigured_text
+from registry.appconfig.output.requests import (
+    requested_profiles,
+    requested_style,
+    unconfigured_text,
+)
 from registry.appconfig.output.unused_profiles import UnusedProfiles
 from registry.appconfig.revisions.comparison import (
     CHANGES_BYTES_MAX,
@@ -40,6 +45,9 @@ from registry.appconfig.validation import (
 )
 from registry.errors import InvalidInput, NotFound
 from registry.runtime.file_tree import BYTES_MAX, PATHS_MAX, FileTree
+
+if TYPE_CHECKING:
+    from registry.appconfig.files.tree_builder import ParsedFiles
 
 _REASON_LENGTH_MAX: Final = 500
 
@@ -66,13 +74,26 @@ class Directory(msgspec.Struct, frozen=True):
     warnings: list[str]
 
     @staticmethod
-    def read(files: FileTree) -> Directory:
-        """Parse the files that a first `release apply` would send.
+    def read(files: FileTree, earlier: Directory | None = None) -> Directory:
+        """Parse the files that `release apply` would send: at first, or after that of `earlier`.
 
         Raises `FilesError` or `InvalidInput`. A broken file is no error until `validate`.
         """
+        stored = earlier.objects if earlier else {}
         needed = unsent(pack(upload_of(files)), ())
-        return parse(pack(upload_of(files, needed)), {})
+        sent = [path for path, digest in needed.items() if digest not in stored]
+        return parse(pack(upload_of(files, sent)), stored)
+
+    @staticmethod
+    def of(
+        parsed: ParsedFiles, files: Mapping[str, bytes], stored: Mapping[str, bytes]
+    ) -> Directory:
+        """Compress the parsed `files` and their documents, unless they are among `stored`."""
+        raw = {file.digest: files[file.path] for file in parsed.tree.files} | parsed.documents
+        objects = {
+            digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()
+        }
+        return Directory(parsed.tree, objects, parsed.meanings, parsed.warnings)
 
     @property
     def applications(self) -> list[str]:
@@ -89,33 +110,51 @@ class Directory(msgspec.Struct, frozen=True):
             return revision_from_head(self.tree, app)
         return Revision(self.tree.content_of(app), is_strict=True, needs_listing=True)
 
-    def validate(self) -> Validation:
-        """Check the directory as a first release does. Raises `InvalidInput` if none is made."""
+    def validate(self, only: Collection[str] = ()) -> Validation:
+        """Check the directory as a first release does. Raises `InvalidInput` if none is made.
+
+        With `only`, it checks just these applications.
+        """
         tree = self.tree
         validate_shared_files(tree)
-        revisions = {app: self.revision(app) for app in self.applications}
-        apps = sorted({*revisions, *tree.broken_applications})
-        validate_approved_names(tree, apps, map(used_profiles, revisions.values()))
+        known = self.applications
+        revisions = {app: self.revision(app) for app in known if not only or app in only}
+        apps = sorted(only or {*revisions, *tree.broken_applications})
+        validate_approved_names(tree, apps, map(used_profiles, map(self.revision, known)))
         validation = Validation([], [*self.warnings])
         part_count = len(tree.parts)
         for app in apps:
             if errors := tree.content_of(app).errors:
                 validation.problems.append(Problem(app, "broken", errors))
+            elif not (revision := revisions.get(app)):
+                continue
             elif errors := self.compare(app, room_bytes=0).errors:
                 validation.problems.append(Problem(app, "invalid", errors))
-            elif revision := revisions.get(app):
+            else:
                 validate_revision_size(len(msgspec.msgpack.encode(revision)))
                 part_count += len(revision.parts)
                 validation.warnings.extend(f"{app}: {text}" for text in approval_warnings(revision))
         validate_part_count(part_count)
         return validation
 
+    def respond(self, app: str, parameters: Mapping[str, Any]) -> bytes:
+        """Return the body of `GET /v1/appconfig/APP` for these parameters, or raise as `render`."""
+        profiles = parameters.get("profile") or ()
+        if name := parameters.get("file"):
+            return self.whole_file(app, profiles, name)
+        return self.render(app, profiles, requested_style(parameters)).body
+
+    def warning(self, app: str, profiles: Iterable[str]) -> str:
+        """Name the profiles that select nothing, as the header `X-Registry-Warning` does."""
+        unused = UnusedProfiles(app, self.revision(app), lambda _: True)
+        return unused.warning(requested_profiles(app, profiles))
+
     def render(self, app: str, profiles: Iterable[str], style: Style) -> Written:
         """Merge and write one configuration. Raises `NotFound` or `InvalidInput`."""
         revision, active = self._served(app, profiles)
         if errors := revision.content.errors_for(active):
             raise InvalidInput(errors[0])
-        return as_document(revision.sources(active, self.objects.__getitem__), style)
+        return as_document(revision.sources_of_read(active, self.objects.__getitem__), style)
 
     def whole_file(self, app: str, profiles: Iterable[str], name: str) -> bytes:
         """Return the file that is served under `name`. Raises `NotFound` or `InvalidInput`."""
@@ -135,7 +174,7 @@ class Directory(msgspec.Struct, frozen=True):
         objects = {digest: self.objects[digest] for digest in needed_objects(after)}
         if old:
             objects |= {digest: old.objects[digest] for digest in needed_objects(before)}
-        return compare(RevisionPair(app, before, after, objects), room_bytes)
+        return compare(RevisionPair(app, before, after, objects), room_bytes, sys.maxsize)
 
     def _served(self, app: str, profiles: Iterable[str]) -> tuple[Revision, Profiles]:
         active = requested_profiles(app, profiles)
@@ -177,9 +216,7 @@ def parse(
     if only:
         files = dict.fromkeys(paths, b"") | files
     parsed = build_tree(files, paths, upload.unreadable, released=released)
-    raw = {file.digest: files[file.path] for file in parsed.tree.files} | parsed.documents
-    objects = {digest: stored.get(digest) or zlib.compress(data) for digest, data in raw.items()}
-    return Directory(parsed.tree, objects, parsed.meanings, parsed.warnings)
+    return Directory.of(parsed, files, stored)
 
 
 def proposed_manifest(upload: Upload, framework: str) -> tuple[str, list[str], list[str]]:

@@ -30,7 +30,14 @@ class Upload(msgspec.Struct, frozen=True):
 
 def upload_of(files: FileTree, sent: Iterable[str] = ()) -> Upload:
     """Read the manifest and the files in `sent`, and hash the others. Raises `FilesError`."""
-    wanted = {MANIFEST, *sent}
+    contents, unreadable = read_files(files, sent)
+    digests = {path: _digest(files, path) for path in files.paths if path not in contents}
+    return Upload(contents, digests, unreadable)
+
+
+def read_files(files: FileTree, paths: Iterable[str]) -> tuple[dict[str, bytes], dict[str, str]]:
+    """Return the content of the manifest and of `paths`, and the error of each unreadable path."""
+    wanted = {MANIFEST, *paths}
     unreadable = {
         path: files.unreadable[path] for path in files.unreadable.keys() & (wanted - {MANIFEST})
     }
@@ -42,9 +49,7 @@ def upload_of(files: FileTree, sent: Iterable[str] = ()) -> Upload:
             f"A release has at most {BYTES_MAX >> 20} MiB. The largest files are {largest}: "
             f"list some under `ignore` in {MANIFEST}"
         )
-    contents = {path: files.read(path) for path in files.paths if path in wanted}
-    digests = {path: _digest(files, path) for path in files.paths if path not in wanted}
-    return Upload(contents, digests, unreadable)
+    return {path: files.read(path) for path in files.paths if path in wanted}, unreadable
 
 
 def _digest(files: FileTree, path: str) -> str:

@@ -763,6 +763,9 @@ class AgentConfig(Struct, frozen=True):
 
     # Keys that Consul does not have.
     dev_mode: Annotated[bool, NO_KEY] = False  # -dev
+    #: With `-dev`: a directory with the configuration of applications, which is served as it is
+    #: edited.
+    release_dir: str = ""
     #: The engine of a new store: by default "rocksdict", or "memory" with `-dev`. An existing store
     #: keeps its engine, and another value stops the start.
     storage_engine: str = ""
@@ -828,13 +831,12 @@ class AgentConfig(Struct, frozen=True):
     def has_local_api(self) -> bool:
         """Whether the HTTP API is served only on loopback addresses and unix sockets."""
         places = (*self.listen_addresses("http"), *self.listen_addresses("https"))
-        try:
-            return all(
-                each.startswith("unix:") or ipaddress.ip_address(each).is_loopback
-                for each in places
-            )
-        except ValueError:
-            return False
+        return all(place.startswith("unix:") or _is_loopback(place) for place in places)
+
+    @property
+    def is_personal(self) -> bool:
+        """Whether this is a `-dev` agent that no other host can reach by HTTP or RPC."""
+        return self.dev_mode and self.has_local_api and _is_loopback(self.bind_addr)
 
     @property
     def restricts_writers(self) -> bool:
@@ -884,3 +886,10 @@ DEV_TIMING = Timing(
     ),
     server=ServerTiming(health_interval_ns=10 * MILLISECOND),
 )
+
+
+def _is_loopback(address: str) -> bool:
+    try:
+        return ipaddress.ip_address(address).is_loopback
+    except ValueError:
+        return False

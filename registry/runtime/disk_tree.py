@@ -1,12 +1,13 @@
 """Reads the files of a release from a disk, and names the repository of a git clone."""
 
+import copy
 import os
 import re
 import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final, override
 
 from registry.errors import FilesError, file_error
@@ -25,10 +26,13 @@ class DiskTree(FileTree):
 
     It follows no link out of the folder. The constructor and the methods block, and raise
     `FilesError`.
+
+    The real path of each folder that it lists is added to `visited`, even if it then fails.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, visited: set[str] | None = None) -> None:
         self.root = root
+        self._visited = set() if visited is None else visited
         with _fails_as("Error reading the directory", str(root)):
             self._real_root = Path(os.path.realpath(root, strict=True))
             super().__init__(str(root), self._real_root.parts)
@@ -42,9 +46,22 @@ class DiskTree(FileTree):
                 self.scan()
         self.validate_count()
 
+    def with_ignored_files(self) -> FileTree | None:
+        """Return this tree with its ignored files, outside ignored folders; None if it has none."""
+        # Git also lists a folder that is not ignored itself, if all its files are. Only then does
+        # it list those files too.
+        files = [PurePosixPath(path) for path in self.ignored if not path.endswith("/")]
+        if not files:
+            return None
+        entered = {f"{folder}/" for file in files for folder in file.parents}
+        tree = copy.copy(self)
+        tree.ignored = {path for path in self.ignored if path.endswith("/")} - entered
+        tree.scan()
+        return tree
+
     def _validate_root(self) -> None:
         """Refuse a root that a commit has replaced by a link out of its work tree."""
-        for link in _links_on_the_way(_absolute_as_typed(self.root)):
+        for link in links_on_the_way(_absolute_as_typed(self.root)):
             top = _folder_with(".git", link.parent)
             if top is None or _is_visible_below(top, self._real_root):
                 continue
@@ -56,11 +73,13 @@ class DiskTree(FileTree):
 
     @override
     def entries_of(self, folder: TreePath) -> Mapping[str, TreeEntry]:
-        with (
-            _fails_as("Error reading the directory", self._shown(folder)),
-            os.scandir(self._real_root.joinpath(*folder)) as entries,
-        ):
-            return {each.name: _entry_of(each) for each in entries}
+        path = os.path.join(self._real_root, *folder)
+        self._visited.add(path)
+        try:
+            with os.scandir(path) as entries:
+                return {entry.name: _entry_of(entry) for entry in entries}
+        except OSError as error:
+            raise _files_error("Error reading the directory", self._shown(folder), error) from error
 
     @override
     def target_of(self, link: TreePath) -> Path:
@@ -68,8 +87,11 @@ class DiskTree(FileTree):
 
     @override
     def content_of(self, file: TreePath) -> bytes:
-        with _fails_as("Error reading a file", self._shown(file)):
-            return self._real_root.joinpath(*file).read_bytes()
+        try:
+            with open(os.path.join(self._real_root, *file), "rb", buffering=0) as stream:
+                return stream.read()
+        except OSError as error:
+            raise _files_error("Error reading a file", self._shown(file), error) from error
 
     def _shown(self, location: TreePath) -> str:
         return str(self.root / shown_path("/".join(location)))
@@ -95,16 +117,21 @@ class DiskTree(FileTree):
         ignored = set(filter(None, listed.split("\0")))
         return set() if "./" in ignored else ignored
 
-    def _git(self, *arguments: str, folder: Path | None = None) -> str:
+    def _git(
+        self, *arguments: str, folder: Path | None = None, index: str = "", failure: str = ""
+    ) -> str:
         """The output of a git command. Its exit status 1 only means that it has found nothing."""
         # Do not let the files configure git. A commit can make a folder look like a bare
         # repository, whose configuration could run commands.
         safe = ["-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit"]
         command = ["git", *safe, "--no-optional-locks", *arguments]
-        failure = f"Cannot tell which files of {self.root} git ignores, and they may be secret"
+        failure = failure or (
+            f"Cannot tell which files of {self.root} git ignores, and they may be secret"
+        )
+        variables = {**os.environ, "GIT_INDEX_FILE": index} if index else None
         try:
             done = subprocess.run(
-                command, cwd=folder or self.root, capture_output=True, check=False
+                command, cwd=folder or self.root, env=variables, capture_output=True, check=False
             )
         except OSError as error:
             advice = "Install git, or release a clean copy without .git and .gitignore"
@@ -129,7 +156,11 @@ def _fails_as(failure: str, path: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise FilesError(f"{failure}: {file_error(path, error)}") from error
+        raise _files_error(failure, path, error) from error
+
+
+def _files_error(failure: str, path: str, error: OSError) -> FilesError:
+    return FilesError(f"{failure}: {file_error(path, error)}")
 
 
 def _entry_of(found: os.DirEntry[str]) -> TreeEntry:
@@ -151,13 +182,13 @@ def _absolute_as_typed(path: Path) -> Path:
     return path.absolute()
 
 
-def _links_on_the_way(path: Path) -> Iterator[Path]:
+def links_on_the_way(path: Path) -> Iterator[Path]:
     """Yield the links in an absolute path and in their targets. Raises `OSError`."""
     path.stat()  # the kernel refuses a path with over 40 links, which bounds the recursion
     for each in filter(Path.is_symlink, (path, *path.parents)):
         folder = each.parent.resolve(strict=True)
         yield folder / each.name
-        yield from _links_on_the_way(folder / each.readlink())
+        yield from links_on_the_way(folder / each.readlink())
 
 
 def _folder_with(name: str, start: Path) -> Path | None:

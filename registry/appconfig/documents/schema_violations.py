@@ -37,6 +37,14 @@ def violations(schema: bytes, configuration: _Merged) -> list[str]:
     return list(islice(dict.fromkeys(map(str, errors)), ERRORS_MAX))
 
 
+def schema_problems(path: str, schema: bytes, configuration: _Merged) -> list[str]:
+    """Like `violations`, with the schema's path in each text. A bad schema is a problem too."""
+    try:
+        return [f"does not match {path}: {error}" for error in violations(schema, configuration)]
+    except InvalidInput as error:
+        return [f"{path} is not a schema: {error}"]
+
+
 def _read_schema(data: bytes) -> Schema:
     try:
         with reading():

@@ -1,9 +1,11 @@
 """The inputs of a merge, and the styles of its output. This module imports no parser."""
 
 import re
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
+
+from registry.values.fields.levels import Since
 
 #: The media type of each output format.
 MEDIA: Final = {
@@ -29,6 +31,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     value: str = ""  # the assigned value as JSON; empty for a masked secret
     secret: str = ""  # identifies the version of a secret
+    #: Whether `document` is instead a JSON Schema, which the result of the merge must match.
+    is_schema: Annotated[bool, Since(8)] = False
 
 
 class Style(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from registry.appconfig.documents.dynaconf import MARK
 from registry.appconfig.documents.json_format import read_json_file
@@ -68,12 +68,30 @@ _ALWAYS_UNICODE: Final = ("yaml", "json", "toml")
 _NAMES_SHOWN_MAX: Final = 10
 
 
+class ParsedFile(NamedTuple):
+    """What a file's content has resulted in."""
+
+    content: bytes
+    parts: tuple[Part, ...]
+    warnings: list[str]
+    documents: dict[str, bytes]
+
+
 class Parser:
-    """Parses each file once, and collects the encoded documents and the warnings."""
+    """Parses each file once, and collects the encoded documents and the warnings.
+
+    It reuses and updates the entries of `cache`, which must come from the same manifest. In
+    Spring's dialect they must come from the same paths too, which decide what a file imports.
+    """
 
     def __init__(
-        self, files: Mapping[str, bytes], manifest: Manifest, unreadable: Mapping[str, str]
+        self,
+        files: Mapping[str, bytes],
+        manifest: Manifest,
+        unreadable: Mapping[str, str],
+        cache: dict[Place, ParsedFile],
     ) -> None:
+        self._cache = cache
         self.unreadable = unreadable  # path -> why the client could not send the file
         self._files = files
         self._encoding = manifest.encoding
@@ -94,7 +112,7 @@ class Parser:
                 self.errors[path] = self.unreadable[path]
                 continue
             try:
-                self.parsed[path] = tuple(self._parse(place))
+                self.parsed[path] = self._parts(place)
             except InvalidInput as error:
                 self.errors[path] = f"{path}: {error}"
                 continue
@@ -115,6 +133,18 @@ class Parser:
                 return f"{place.path}: {error}"
             self.warnings.append(f"{place.path} is served as it is, but {error}")
         return ""
+
+    def _parts(self, place: Place) -> tuple[Part, ...]:
+        content = self._files[place.path]
+        if (cached := self._cache.get(place)) and cached.content == content:
+            self.warnings += cached.warnings
+            self.documents |= cached.documents
+            return cached.parts
+        first_warning = len(self.warnings)
+        parts = tuple(self._parse(place))
+        documents = {part.digest: self.documents[part.digest] for part in parts}
+        self._cache[place] = ParsedFile(content, parts, self.warnings[first_warning:], documents)
+        return parts
 
     def _parse(self, place: Place) -> Iterator[Part]:
         encoding = self._encoding_of(place)

@@ -18,11 +18,12 @@ from registry.appconfig.files.paths import (
     is_hidden,
     is_project_file,
     is_server_file,
+    is_valid_path,
     stem_of,
     validate_path,
     validate_tree,
 )
-from registry.appconfig.files.profile_selection import MANIFEST, SPRING_SUFFIXES
+from registry.appconfig.files.profile_selection import DEFAULT, MANIFEST, SPRING_SUFFIXES, is_name
 from registry.appconfig.files.tree import ANY, UNRELEASED, Released
 from registry.errors import InvalidInput
 
@@ -47,6 +48,7 @@ class Survey(NamedTuple):
     # A file that may belong to a program other than Spring. If there is such a file, Spring's
     # layout is accepted only if the content of the files confirms it.
     foreign_file: str
+    local: frozenset[str] = frozenset()  # the paths in `places` that git ignores
 
     @property
     def paths(self) -> set[str]:
@@ -54,7 +56,8 @@ class Survey(NamedTuple):
 
     def validate_layout(self, files: Mapping[str, bytes]) -> None:
         """Raise `InvalidInput` if the directory seems to belong to another framework."""
-        values = (files[each.path] for each in self.places if each.role == "values")
+        paths = {place.path for place in self.places if place.role == "values"} - self.local
+        values = (files[path] for path in paths)
         if self.foreign_file and not any(map(spring_layout.SETTING.search, values)):
             raise _unknown_layout(self.foreign_file)
 
@@ -86,6 +89,42 @@ def survey(paths: Iterable[str], manifest: Manifest, released: Released = UNRELE
     return found._replace(places=places)
 
 
+def has_applications(paths: list[str]) -> bool:
+    """Whether there is a manifest, or a file of values in a known layout. Raises as `survey`."""
+    if MANIFEST in paths:
+        return True
+    return any(place.role == "values" for place in survey(paths, Manifest()).places)
+
+
+def with_local_files(
+    tracked: Survey, paths: Iterable[str], ignored: Iterable[str], manifest: Manifest
+) -> Survey:
+    """Add those of the files that git ignores which have values for the directory's applications.
+
+    `tracked` is the survey of `paths`, and its layout stays. Any other ignored file is left out.
+    """
+    ignored = set(filter(is_valid_path, ignored)) - {MANIFEST}
+    candidates = manifest_patterns.without_ignored(sorted({*paths, *ignored}), manifest.ignore)
+    if not (ignored := ignored.intersection(candidates)):
+        return tracked
+    candidates = [path for path in candidates if path != MANIFEST]
+    places = _places(candidates, manifest, tracked.layout)
+    apps = {name for place in tracked.places for name in place.owners}
+    apps.update(manifest.applications, *(rule.apps for rule in manifest.files))
+    local = [
+        place
+        for place in places
+        if place.path in ignored
+        and place.role == "values"
+        and all(map(is_name, (*place.owners, place.profile or DEFAULT)))
+        and (tracked.layout == "spring" or apps.issuperset(place.owners))
+    ]
+    # The order of `places` is their precedence. Those that only `tracked` has have no values.
+    kept = {*tracked.places, *local}
+    ordered = dict.fromkeys((*filter(kept.__contains__, places), *tracked.places))
+    return tracked._replace(places=list(ordered), local=frozenset(place.path for place in local))
+
+
 def _misnamed(paths: list[str], manifest: Manifest, released: Released) -> dict[str, str]:
     """Return the right name of each file whose slip keeps it from being values or a schema."""
     has_folders = manifest.layout == "folders" or any(map(folder_layout.is_typical, paths))
@@ -115,22 +154,39 @@ def _with_small_suffix(path: str) -> str:
 def _survey(paths: list[str], manifest: Manifest, released: Released) -> Survey:
     places = manifest_patterns.places(paths, manifest)
     taken = {each.path for each in places}
-    rest = [it for it in paths if not (it in taken or is_hidden(it) or is_documentation(it))]
+    rest = _unruled(paths, places)
     layout: LayoutName = manifest.layout or ("spring" if manifest.search_paths else "")
     foreign_file = ""
     if not layout and not any(each.role == "values" for each in places):
         layout, foreign_file = recognize(rest, released, has_rules=bool(places))
         if not layout and any(map(folder_layout.is_typical, taken)):
             layout = "folders"  # a rule has taken the file that shows the layout
-    if layout == "folders":
-        places[:0] = folder_layout.places(rest, manifest, places)
-    elif layout == "spring":
-        places[:0] = _claimed(spring_layout.places(rest, manifest, places), manifest)
-    if layout != "spring":
-        places = sorted(map(_with_shared_below, places), key=lambda each: each.priority)
+    places = _with_layout(places, rest, manifest, layout)
     taken = {each.path for each in places}
     validate_tree({MANIFEST, *taken})
     return Survey(layout, places, [each for each in paths if each not in taken], foreign_file)
+
+
+def _places(paths: list[str], manifest: Manifest, layout: LayoutName) -> list[Place]:
+    ruled = manifest_patterns.places(paths, manifest)
+    return _with_layout(ruled, _unruled(paths, ruled), manifest, layout)
+
+
+def _unruled(paths: list[str], ruled: list[Place]) -> list[str]:
+    """Return the files that are left for a layout to assign."""
+    taken = {place.path for place in ruled}
+    return [
+        path for path in paths if not (path in taken or is_hidden(path) or is_documentation(path))
+    ]
+
+
+def _with_layout(
+    ruled: list[Place], rest: list[str], manifest: Manifest, layout: LayoutName
+) -> list[Place]:
+    if layout == "spring":
+        return _claimed(spring_layout.places(rest, manifest, ruled), manifest) + ruled
+    by_layout = folder_layout.places(rest, manifest, ruled) if layout == "folders" else ()
+    return sorted(map(_with_shared_below, (*by_layout, *ruled)), key=lambda place: place.priority)
 
 
 def _claimed(places: list[Place], manifest: Manifest) -> list[Place]:

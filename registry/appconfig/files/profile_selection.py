@@ -45,6 +45,8 @@ class File(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     profile: str = ""  # "" for all profiles
     priority: int = 0  # among unparsed files of one name, the highest wins, regardless of profile
     error: str = ""  # why the file cannot be read, with its path and line
+    #: Whether git ignores the file. Only a working copy has such files (`working_copy.py`).
+    is_local: Annotated[bool, Since(8)] = False
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -97,8 +99,18 @@ class Content(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def errors(self) -> list[str]:
-        """The error of each broken file that the application could select."""
-        return list(dict.fromkeys(each.error for each in self.files if each.error))
+        """The error of each broken file that stops the application. A local file stops nothing."""
+        broken = (file for file in self.files if file.error and not file.is_local)
+        return list(dict.fromkeys(file.error for file in broken))
+
+    @property
+    def local_paths(self) -> set[str]:
+        return {file.path for file in self.files if file.is_local}
+
+    def selects_local(self, profiles: Sequence[str]) -> bool:
+        """Whether these profiles select a local file. Then each read validates them."""
+        local = self.local_paths
+        return bool(local) and not local.isdisjoint(self.selected_paths(profiles))
 
     def errors_for(self, profiles: Sequence[str]) -> list[str]:
         """The error of each broken file that these profiles select."""

@@ -10,9 +10,9 @@ import msgspec
 from msgspec.structs import replace
 
 from registry.appconfig.documents.parser import format_of
-from registry.appconfig.files.file_parser import Parser
+from registry.appconfig.files.file_parser import ParsedFile, Parser
 from registry.appconfig.files.folder_layout import is_unlisted_ini
-from registry.appconfig.files.layout_detection import ADVICE, survey
+from registry.appconfig.files.layout_detection import ADVICE, Survey, survey
 from registry.appconfig.files.manifest import Manifest, read_manifest
 from registry.appconfig.files.manifest_patterns import without_ignored
 from registry.appconfig.files.misnamed_files import like_manifest, validate_no_manifest
@@ -97,27 +97,32 @@ def build_tree(
     unreadable: Mapping[str, str] | None = None,
     *,
     released: Released = UNRELEASED,
+    surveyed: Survey | None = None,
+    cache: dict[Place, ParsedFile] | None = None,
 ) -> ParsedFiles:
     """Parse the files into a tree. `paths` may also list files that were not sent.
 
     Raises `InvalidInput` if the directory as a whole is invalid. A file that cannot be parsed
     raises nothing: the problem is recorded in its `File.error`. The same holds for the errors in
     `unreadable`, by path. Those files are empty in `files`.
+
+    A caller that reads a directory again and again passes its survey, and a `cache` for `Parser`.
     """
     manifest = read_manifest(files.get(MANIFEST))
-    found = survey([*files, *paths], manifest, released)
+    found = surveyed or survey([*files, *paths], manifest, released)
     similar = _like_manifest(list({*files, *paths}), manifest)
     validate_no_manifest({path: files[path] for path in similar if path in files})
     if missing := found.paths - files.keys():
         raise InvalidInput(f"the content of {min(missing)} is missing: send it too")
     found.validate_layout(files)
-    parser = Parser({path: files[path] for path in found.paths}, manifest, unreadable or {})
+    used = {path: files[path] for path in found.paths}
+    parser = Parser(used, manifest, unreadable or {}, {} if cache is None else cache)
     for place in found.places:
         if place.role == "values" and not place.error:
             parser.read(place)
     is_spring = found.layout == "spring"
     places = [_checked(each, parser, is_spring) for each in found.places]
-    tree = _tree(places, files, manifest, parser, is_spring)
+    tree = _tree(places, files, manifest, parser, is_spring, found.local)
     tree = replace(tree, stopped_names=_stopped_names(tree))
     meanings = _meanings(tree)
     unselected = [path for path, meaning in meanings.items() if meaning == _UNSELECTED]
@@ -165,6 +170,7 @@ def _tree(
     manifest: Manifest,
     parser: Parser,
     is_spring: bool,
+    local: frozenset[str],
 ) -> Tree:
     positions = defaultdict(list)
     roles: dict[str, Role] = {MANIFEST: "manifest"} if MANIFEST in files else {}
@@ -190,6 +196,7 @@ def _tree(
                 size_bytes=len(files[path]),
                 role=role,
                 error=parser.errors.get(path, ""),
+                is_local=path in local,
             )
             for path, role in sorted(roles.items())
         },

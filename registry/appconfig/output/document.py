@@ -12,6 +12,7 @@ import msgspec
 from registry.appconfig.documents.sources import Source, Style
 from registry.appconfig.files.profile_selection import digest_of
 from registry.appconfig.revisions.revision import unpacked
+from registry.errors import InvalidInput
 
 if TYPE_CHECKING:
     from registry.appconfig.documents.configuration import Configuration
@@ -25,6 +26,8 @@ SPRING: Final = "spring"
 #: Like `SPRING`, but as a list with one entry for each file.
 SPRING_SOURCES: Final = "spring-sources"
 
+_PROBLEMS_SHOWN_MAX: Final = 3
+
 
 class Written(msgspec.Struct, frozen=True):
     body: bytes
@@ -37,12 +40,22 @@ def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> W
     """Merge compressed sources, and write the result. Raises `InvalidInput`."""
     from registry.appconfig.documents.configuration import merge
 
-    configuration = merge(unpacked(sources))
+    sources = unpacked(sources)
+    configuration = merge([source for source in sources if not source.is_schema])
+    _validate(configuration, [source for source in sources if source.is_schema])
     digest = configuration.digest  # of the values as they are stored: `write` may expand them
     secrets = sorted(configuration.secrets)
     body = write(configuration)
     tag = digest_of(digest.encode() + body)[:32]
     return Written(body, digest, tag, secrets)
+
+
+def _validate(configuration: Configuration, schemas: list[Source]) -> None:
+    for schema in schemas:
+        from registry.appconfig.documents.schema_violations import schema_problems
+
+        if problems := schema_problems(schema.origin, schema.document, configuration):
+            raise InvalidInput(f"the configuration {'; '.join(problems[:_PROBLEMS_SHOWN_MAX])}")
 
 
 def as_document(sources: list[Source], style: Style) -> Written:

@@ -1,9 +1,11 @@
 """The names in a read of a configuration, and why a revision has no response for them."""
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
+from registry.appconfig.documents.sources import MEDIA, Style
 from registry.appconfig.files.profile_selection import Content
+from registry.appconfig.output.document import TEXTS, VARIABLES
 from registry.appconfig.revisions.revision import Profiles
 from registry.characters import is_printable
 from registry.errors import InvalidInput
@@ -13,6 +15,27 @@ PROFILES_MAX: Final = 32
 #: The size limit for a request's application, profile, instance and node names together. They are
 #: stored in the instance's report.
 NAMES_BYTES_MAX: Final = 1024
+#: The media type of each format that a reader can ask for.
+FORMATS: Final = {**MEDIA, VARIABLES: MEDIA["json"], TEXTS: MEDIA["json"]}
+
+
+def requested_style(parameters: Mapping[str, Any]) -> Style:
+    """Return the style that the parameters of a read ask for. Raises `InvalidInput`.
+
+    The parameters are named as in `GET /v1/appconfig/APP`, also if a directory is read.
+    """
+    style = Style(
+        format=parameters.get("format") or "json",
+        is_flat=bool(parameters.get("flat")),
+        has_origins=bool(parameters.get("origins")),
+        expands=bool(parameters.get("expand")),
+        skips_nulls=bool(parameters.get("skip-nulls")),
+    )
+    if style.format not in FORMATS:
+        raise InvalidInput(f"unknown format: {style.format}; known formats: {', '.join(FORMATS)}")
+    if style.has_origins and style.format not in ("json", "yaml"):
+        raise InvalidInput("origins needs the format json or yaml")
+    return style
 
 
 def requested_profiles(app: str, profiles: Iterable[str], *further_names: str) -> Profiles:

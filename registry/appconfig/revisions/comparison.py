@@ -146,18 +146,15 @@ class Merger:
 
     def problems(self, revision: Revision, result: Result) -> list[str]:
         """Return the merge error of a configuration, or else its schema errors."""
-        from registry.appconfig.documents.schema_violations import violations
+        from registry.appconfig.documents.schema_violations import schema_problems
 
         if result.error:
             return [result.error]
-        problems = []
-        for file in revision.content.schemas:
-            try:
-                errors = violations(self.read(file.digest), result.configuration)
-                problems += [f"does not match {file.path}: {error}" for error in errors]
-            except InvalidInput as error:
-                problems.append(f"{file.path} is not a schema: {error}")
-        return problems
+        return [
+            problem
+            for file in revision.content.schemas
+            for problem in schema_problems(file.path, self.read(file.digest), result.configuration)
+        ]
 
     def file_value(self, revision: Revision, profiles: Profiles, name: str) -> bytes | None:
         """Return a setting's JSON value in the files, ignoring overrides; None if it has none."""
@@ -211,7 +208,7 @@ def readers_with(
     return list(dict.fromkeys((*_readers_of(revision, override), *own)))
 
 
-def compare(pair: RevisionPair, room_bytes: int) -> Comparison:
+def compare(pair: RevisionPair, room_bytes: int, errors_max: int = ERRORS_MAX) -> Comparison:
     """Compare the old and new revision for each set of profiles. Return changes and new errors."""
     merger = Merger(pair)
     comparison = Comparison(room_bytes)
@@ -231,14 +228,14 @@ def compare(pair: RevisionPair, room_bytes: int) -> Comparison:
             _add_changes(comparison, pair.app, profiles, chain(first, changes))
         if is_changed and profiles in listed and _is_emptied(merger, pair, profiles, new):
             comparison.emptied.append(f"profile {label_of(*profiles)}")
-        if profiles in validated:
+        if profiles in validated and not pair.new.content.selects_local(profiles):
             _add_problems(comparison, merger, pair, profiles, (old, new))
             comparison.warnings += _override_warnings(
                 profiles, old.configuration, new.configuration
             )
     comparison.hidden = dict(_hidden_changes(merger, pair))
     for texts in comparison.errors, comparison.override_errors, comparison.warnings:
-        del texts[ERRORS_MAX:]
+        del texts[errors_max:]
     return comparison
 
 

@@ -96,9 +96,11 @@ def is_unlisted(revision: Revision, profiles: Sequence[str]) -> bool:
 
 
 def _selection(revision: Revision, profiles: Sequence[str]) -> object:
+    local = revision.content.local_paths  # no cluster gets these files, so no approval lists them
     sources = [
         (source.path, source.digest) if isinstance(source, Layer) else source
         for source in revision.select(profiles)
+        if not (isinstance(source, Layer) and source.path in local)
     ]
     return sources, revision.content.whole_files(profiles)
 

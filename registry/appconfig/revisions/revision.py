@@ -98,6 +98,16 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
             for each in self.select(profiles)
         ]
 
+    def sources_of_read(
+        self, profiles: Sequence[str], document: Callable[[str], bytes]
+    ) -> list[Source]:
+        """Like `sources`, with the schemas that no release has checked for these profiles."""
+        schemas = self.content.schemas if self.content.selects_local(profiles) else ()
+        return self.sources(profiles, document) + [
+            Source(origin=file.path, document=document(file.digest), is_schema=True)
+            for file in schemas
+        ]
+
 
 #: The revision of an application without a release.
 EMPTY: Final = Revision()

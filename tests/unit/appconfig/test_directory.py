@@ -10,6 +10,7 @@ from registry.appconfig.documents.sources import Style
 from registry.errors import InvalidInput, NotFound
 from registry.runtime.disk_tree import DiskTree
 from support.inputs.release_api import APPLY, PLAN, apply, stops
+from support.inputs.working_copies import write_files
 
 FOLDERS = {
     "_shared/default.yaml": "log: info",
@@ -25,10 +26,7 @@ SCHEMA = '{"properties": {"price": {"maximum": 19.95}}}'
 
 
 def read(root, files):
-    for path, text in files.items():
-        (root / path).parent.mkdir(parents=True, exist_ok=True)
-        (root / path).write_text(text)
-    return Directory.read(DiskTree(root))
+    return Directory.read(DiskTree(write_files(root, files)))
 
 
 def response_of(function, *arguments):

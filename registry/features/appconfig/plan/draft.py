@@ -5,14 +5,14 @@ Each function that takes a reader runs in the background, and all get the same s
 
 import hashlib
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from registry.api_objects.release_plans import DriftAction, FileAction, ReleaseFileObject
+from registry.api_objects.release_plans import DriftAction
 from registry.api_objects.rollouts import State
 from registry.appconfig.files.tree import Tree
 from registry.appconfig.revisions.comparison import RevisionPair, needed_objects
@@ -320,20 +320,3 @@ def drift(app: str, old: Revision, new: Revision, ending: DriftAction) -> Iterat
             yield row(each, "kept")
     for each in before.values():
         yield row(each, ending)
-
-
-def file_changes(
-    pairs: Iterable[tuple[Mapping[str, str], Mapping[str, str]]], meanings: Mapping[str, str]
-) -> list[ReleaseFileObject]:
-    """List the files that have changed or have an entry in `meanings`, sorted by path."""
-    actions: dict[str, FileAction] = dict.fromkeys(meanings, "")
-    for old, new in pairs:
-        for path, _ in old.items() ^ new.items():
-            actions[path] = "added" if path not in old else "changed" if path in new else "removed"
-    return [
-        ReleaseFileObject(path, actions[path], meanings.get(path, "")) for path in sorted(actions)
-    ]
-
-
-def digests_of(tree: Tree) -> dict[str, str]:
-    return {each.path: each.digest for each in tree.files}

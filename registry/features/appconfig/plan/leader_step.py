@@ -14,13 +14,14 @@ from msgspec.structs import astuple, replace
 from registry.api_objects.release_plans import StoppedObject
 from registry.appconfig.revisions import file_diffs
 from registry.appconfig.revisions.comparison import CHANGES_BYTES_MAX
+from registry.appconfig.revisions.plan_objects import digests_of, file_changes
 from registry.appconfig.revisions.revision import Override
 from registry.appconfig.validation import approval_warnings
 from registry.errors import InvalidInput
 from registry.features.appconfig.plan import draft_files, draft_rollback
 from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.commit_notices import without_repeated_stops
-from registry.features.appconfig.plan.draft import AppDraft, digests_of, file_changes
+from registry.features.appconfig.plan.draft import AppDraft
 from registry.features.appconfig.plan.draft_overrides import draft_assignments
 from registry.features.appconfig.plan.holds import draft_resumption, resumption_refusal
 from registry.features.appconfig.plan.log_entry import ChunkSender
@@ -82,7 +83,7 @@ async def _release(server: ServerParts, sender: ChunkSender, write: Write, proce
                 async with asyncio.timeout_at(deadline_s):
                     with closing(server.state.machine.snapshot()) as snapshot:
                         attempt = _attempt_of(write, command, snapshot)
-                        found = await _prepare(server, attempt, command)
+                        found = await prepare_release(server, attempt, command)
                     if not isinstance(found, ApplyRelease):
                         return found
                     await turn.enter_async_context(sender.sent(attempt.chunks))
@@ -122,7 +123,7 @@ async def _commit(judged: Write, proceed: Proceed, write: Write) -> Any:
     return await proceed(replace(write, has_write_permission=True))
 
 
-async def _prepare(
+async def prepare_release(
     server: ServerParts, attempt: Attempt, command: ApplyRelease
 ) -> ApplyRelease | Outcome | Refused:
     """Return the command to propose, or the answer if there is nothing to propose."""

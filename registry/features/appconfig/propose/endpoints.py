@@ -34,8 +34,9 @@ from registry.appconfig.revisions.comparison import (
     file_values,
     needed_objects,
 )
+from registry.appconfig.revisions.plan_objects import digests_of, file_changes
 from registry.errors import OverLimit, ServerTooOld
-from registry.features.appconfig.plan.draft import digests_of, drift, file_changes
+from registry.features.appconfig.plan.draft import drift
 from registry.features.appconfig.proposal import Plan
 from registry.features.appconfig.propose.schemas import (
     InitBody,
@@ -176,7 +177,8 @@ async def plan(request: ApiRequest) -> ReleasePlanObject:
     It writes nothing, and needs read wherever `apply` needs write.
     """
     found = await _planned(request, await _command(request))
-    return await in_background(partial(plan_object, found))
+    is_personal = request.agent.config.is_personal and request.caller.is_home
+    return await in_background(partial(plan_object, found, message_is_optional=is_personal))
 
 
 @routes.put("/v1/release/apply", *_PROPOSAL)

@@ -4,13 +4,11 @@ import re
 import zlib
 from typing import Annotated, Any, Final, Literal
 
-import msgspec
-from msgspec import UNSET, Meta, field
+from msgspec import Meta, field
 
 from registry.api_objects.base import ApiObject, AuthorObject
 from registry.api_objects.release_plans import (
     PlannedApplicationObject,
-    ReleaseChangeObject,
     ReleaseDriftObject,
     ReleaseOutcomeObject,
     ReleasePlanObject,
@@ -20,11 +18,10 @@ from registry.api_objects.releases import (
     ReleaseContentObject,
     ReleaseObject,
 )
-from registry.appconfig.revisions.comparison import Change
+from registry.appconfig.revisions.plan_objects import change_object, digests_of, raw_json
 from registry.appconfig.revisions.revision import Assignment, Override
 from registry.appconfig.uploads import Upload, pack
 from registry.errors import InvalidInput
-from registry.features.appconfig.plan.draft import digests_of
 from registry.features.appconfig.proposal import Plan, PlannedApplication, Proposal
 from registry.features.appconfig.rollout.decisions import duration_text
 from registry.features.appconfig.rollout.schemas import RolloutBody, gap_objects
@@ -199,26 +196,26 @@ def _planned_object(planned: PlannedApplication, number: int) -> PlannedApplicat
     )
 
 
-def plan_object(plan: Plan, throttle: Throttle) -> ReleasePlanObject:
+def plan_object(
+    plan: Plan, throttle: Throttle, *, message_is_optional: bool = False
+) -> ReleasePlanObject:
     return ReleasePlanObject.of(
         outcome_object(plan, 0, throttle),
         missing=plan.missing,
         base=plan.base,
         files=plan.files,
-        changes=list(map(_change_object, throttle.through(plan.changes))),
+        changes=list(map(change_object, throttle.through(plan.changes))),
         overrides=[
-            ReleaseDriftObject.of(each, value=_raw(each.value), file_value=_raw(each.file_value))
+            ReleaseDriftObject.of(
+                each, value=raw_json(each.value), file_value=raw_json(each.file_value)
+            )
             for each in throttle.through(plan.overrides)
         ],
         more=plan.has_more,
         choices=plan.choices,
         changed_profiles=plan.changed_profiles,
+        message_is_optional=message_is_optional,
     )
-
-
-def _change_object(change: Change) -> ReleaseChangeObject:
-    action = "added" if change.old is None else "removed" if change.new is None else "changed"
-    return ReleaseChangeObject.of(change, action=action, old=_raw(change.old), new=_raw(change.new))
 
 
 # Stored releases
@@ -244,8 +241,8 @@ def override_object(app: str, override: Override, file_value: bytes | None) -> O
         secret=bool(override.secret),
         time=shown_time(override.time_ms),
         author=AuthorObject.of(Author(*override.author)) if override.author else None,
-        value=_raw(override.value),
-        file_value=_raw(file_value),
+        value=raw_json(override.value),
+        file_value=raw_json(file_value),
     )
 
 
@@ -270,7 +267,3 @@ def content_object(stored: StoredRelease, throttle: Throttle) -> ReleaseContentO
         except UnicodeDecodeError:
             found.binary[path] = data
     return found
-
-
-def _raw(json: str | bytes | None) -> Any:
-    return msgspec.Raw(json) if json else UNSET

@@ -12,8 +12,8 @@ from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
 from registry.appconfig.documents.sources import MEDIA, Style
 from registry.appconfig.files.typos import is_parameter_typo
-from registry.appconfig.output.document import TEXTS, VARIABLES, as_document
-from registry.appconfig.output.requests import NAMES_BYTES_MAX
+from registry.appconfig.output.document import as_document
+from registry.appconfig.output.requests import FORMATS, NAMES_BYTES_MAX, requested_style
 from registry.characters import is_printable
 from registry.errors import ServerTooOld
 from registry.features.appconfig.serve.agent_reads import (
@@ -70,7 +70,6 @@ DIGEST_HEADER: Final = "X-Registry-Digest"
 SECRETS_HEADER: Final = "X-Registry-Secrets"
 WAITING_HEADER: Final = "X-Registry-Waiting"
 
-_FORMATS: Final = {**MEDIA, VARIABLES: JSON_MEDIA, TEXTS: JSON_MEDIA}
 _FILE_MEDIA: Final = "application/octet-stream"
 
 _APP: Final = argument("app", "The application.", "Missing application name")
@@ -110,7 +109,7 @@ _FORMAT: Final = Parameter(
     "The output format. `variables` is a JSON object with the environment variables; one "
     "to which two values map is null. `texts` is a JSON object with each value as text, by its "
     "full name.",
-    one_of(*_FORMATS),
+    one_of(*FORMATS),
     errors=(_UNKNOWN_FORMAT,),
 )
 _BAD_FILE: Final = ErrorResponse(400, "invalid file name: use up to … printable characters")
@@ -245,10 +244,8 @@ def _form(request: ApiRequest) -> Form:
         return _document_form(Style(), False)
     is_masked = _MASKED.of(request)
     if not _FILE.is_in(request):
-        name = _FORMAT.of(request) or "json"
-        flags = (_FLAT, _ORIGINS, _EXPAND, _SKIP_NULLS)
-        style = Style(name, *(each.of(request) for each in flags))
-        return _document_form(style, is_masked)
+        parameters = {parameter.name: parameter.of(request) for parameter in _FORM}
+        return _document_form(requested_style(parameters), is_masked)
     file = _FILE.of(request)
     if not (0 < len(file) <= NAMES_BYTES_MAX and is_printable(file)):
         raise _BAD_FILE.error(NAMES_BYTES_MAX)
@@ -259,11 +256,7 @@ def _form(request: ApiRequest) -> Form:
 # read.
 @cache
 def _document_form(style: Style, is_masked: bool) -> Form:
-    if (name := style.format) not in _FORMATS:
-        raise _UNKNOWN_FORMAT.error(name, ", ".join(_FORMATS))
-    if style.has_origins and name not in ("json", "yaml"):
-        raise _NO_ORIGINS.error()
-    respond = partial(_response, _FORMATS[name])
+    respond = partial(_response, FORMATS[style.format])
     return Form(as_document, style, is_masked, respond=respond)
 
 

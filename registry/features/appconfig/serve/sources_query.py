@@ -263,7 +263,7 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
         # Build the sources with digests in place of the documents, so that hashing them is cheap.
-        hashed = revision.sources(self.profiles, str.encode)
+        hashed = revision.sources_of_read(self.profiles, str.encode)
         sources = (
             replace(source, document=packed_object(reader, source.document.decode()))
             for source in hashed
