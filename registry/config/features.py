@@ -19,6 +19,7 @@ def without_disabled_features(
     """
     asking: dict[str, dict[str, object]] = {
         "acl": {"acl.record_usage": config.acl.record_usage},
+        "appconfig": {"release_dir": config.release_dir},
         "console": {
             # -dev turns the UI on by itself, which deserves no warning.
             "ui_config.enabled": config.ui_config.enabled and not config.dev_mode,

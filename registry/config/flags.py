@@ -168,6 +168,11 @@ AGENT_FLAGS = (
     _flag("read-replica", "Accepted and ignored."),
     _flag("recursor", "DNS server to ask about other domains; repeatable.", "recursors"),
     _flag("rejoin", "Rejoin after a restart even if this node left.", "rejoin_after_leave"),
+    _flag(
+        "release-dir",
+        "With -dev: serve the configuration of applications from this directory, as it is edited.",
+        metavar="path",
+    ),
     _flag("retry-interval", "Pause between attempts of -retry-join. Default: 30s."),
     _flag("retry-interval-wan", "Pause between attempts of -retry-join-wan. Default: 30s."),
     _flag("retry-join", "Address of an agent to join, retried until it succeeds; repeatable."),

@@ -9,6 +9,7 @@ from registry.runtime import start_state
 _PATHS = (
     *("data_dir", "log_file", "pid_file", "ui_config.dir", "secrets.key_file", "audit.sink.*.path"),
     *("tls.*.ca_file", "tls.*.ca_path", "tls.*.cert_file", "tls.*.key_file"),
+    "release_dir",
 )
 
 

@@ -124,6 +124,14 @@ def _parses(parse: Callable[..., object], text: str, **options: bool) -> bool:
     return True
 
 
+def _release_dir(config: AgentConfig) -> _Errors:
+    key = "release_dir"
+    if config.release_dir and not (config.dev_mode and config.server):
+        yield key, f"{key} needs -dev: a cluster gets its files from `registry release apply`"
+    if config.release_dir and not os.path.isdir(config.release_dir):
+        yield key, f'{key} "{config.release_dir}" is not a directory'
+
+
 def _data_dir(config: AgentConfig) -> _Errors:
     key = "data_dir"
     path = config.data_dir
@@ -366,6 +374,7 @@ def _audit(config: AgentConfig) -> _Errors:
 _RULES: tuple[_Rule, ...] = (
     _names,
     _data_dir,
+    _release_dir,
     _bootstrap,
     _advertised,
     _ports,

@@ -142,7 +142,7 @@ def build_server(
         peers=core.peers,
         token=own_token,
         census=StateCensus(machine),
-        keeper=access.authorizer.secrets if access.authorizer else None,
+        keeper=core.secrets,
     )
     cluster = _Cluster(core, access.state, own_token, keys)
     state = access.state
@@ -268,6 +268,8 @@ def build_server(
         members=core.members,
         datacenters=core.datacenters,
         authorizer=access.authorizer,
+        secrets=core.secrets,
+        self_checks=[check for extension in extensions for check in extension.self_checks],
         reads=reads,
         cache_validator=CacheValidator(machine, reads, access.authorizer, core.count_query),
         subscriptions=subscriptions,
@@ -314,6 +316,8 @@ class _Core:
         self.machine = machine
         self.host = host
         self.caches = caches
+        secrets = settings.acl.secrets if settings.acl else settings.open_secrets
+        self.secrets = SecretKeeper(secrets) if secrets else None
         facts = settings.facts
         hold_s = settings.hold_timeout_s
         recorder = host.recorder
@@ -487,7 +491,6 @@ def _checked_access(core: _Core, acl: AclSettings) -> _Access:
         machine,
         grants,
         server_tokens,
-        SecretKeeper(acl.secrets),
         host.observer,
         datacenter=datacenter,
         default_policy=acl.default_policy,
@@ -526,6 +529,7 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
         core.driver,
         hold_timeout_s=core.settings.hold_timeout_s,
         access=authorizer,
+        secrets=core.secrets,
         acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
         caches=core.caches,
@@ -537,7 +541,6 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
 
 
 def _parts(core: _Core, access: _Access) -> ServerParts:
-    authorizer = access.authorizer
     return ServerParts(
         settings=core.settings,
         state=access.state,
@@ -549,7 +552,7 @@ def _parts(core: _Core, access: _Access) -> ServerParts:
         plugins=lambda: core.plugins,
         authorize=access.first_step,
         observer=core.host.observer,
-        secrets=authorizer.secrets if authorizer else None,
+        secrets=core.secrets,
         secondary=access.secondary,
     )
 

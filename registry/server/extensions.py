@@ -9,6 +9,7 @@ from registry.plugins.features import FeatureHook
 
 if TYPE_CHECKING:  # features import this module before the agent opens its ports
     from registry.calls.base import CallHandlers
+    from registry.hooks import SelfCheck
     from registry.server.acl.observer import PermissionsObserver
     from registry.server.acl.secondary import SecondaryAcl
     from registry.server.consensus import ClusterConsensus
@@ -40,7 +41,7 @@ class ServerParts(msgspec.Struct, frozen=True, kw_only=True):
     authorize: WriteStep
     #: Records which permissions tokens use. None if that is turned off.
     observer: PermissionsObserver | None
-    #: Encrypts and decrypts secrets. None while access control is off.
+    #: Encrypts and decrypts secrets. None if the server keeps no secrets.
     secrets: SecretKeeper | None
     #: Access control's link to the primary datacenter. None in the primary itself, and while access
     #: control is off.
@@ -62,6 +63,8 @@ class ServerExtension(msgspec.Struct, frozen=True, kw_only=True):
     #: Leader tasks without which dead instances would stay listed. If such a task raises, the
     #: leader also steps down.
     essential_tasks: Sequence[Task] = ()
+    #: Self-checks that need what the feature keeps on this server.
+    self_checks: Sequence[SelfCheck] = ()
 
 
 #: Called once on each server, before it runs.

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from registry.hooks import SelfCheck
 from registry.runtime.tasks import task_group
 from registry.server.acl.authorizer import Authorizer
 from registry.server.clocks import LeaderClock
@@ -32,6 +33,7 @@ from registry.server.reads.cache_validator import CacheValidator
 from registry.server.reads.read_runner import Reads
 from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.secrets.decryption_checks import DecryptionChecks
+from registry.server.secrets.keeper import SecretKeeper
 from registry.server.settings import ServerSettings
 from registry.server.views.subscriptions import Subscriptions
 from registry.server.writes.proposals import Proposer
@@ -55,6 +57,9 @@ class Server:
     datacenters: DatacenterClients
     #: Checks tokens. None while access control is off.
     authorizer: Authorizer | None
+    secrets: SecretKeeper | None
+    #: Those of `ServerExtension`.
+    self_checks: Sequence[SelfCheck]
     reads: Reads
     cache_validator: CacheValidator
     subscriptions: Subscriptions

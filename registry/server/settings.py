@@ -11,6 +11,7 @@ from registry.server.cluster.autopilot import DEFAULT_SETTINGS
 from registry.server.cluster.former_servers import FormerServers
 from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.peers.network import NetworkSettings
+from registry.server.secrets.keeper import SecretSettings
 from registry.state.operator import AutopilotSettings
 from registry.values.kv_versions import KvVersions
 
@@ -38,6 +39,11 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
     is_recovered: bool = False
     former_servers: FormerServers = FormerServers()
     is_dev: bool = False
+    #: A directory that is served as it is edited, and whether with the files that git ignores.
+    release_dir: Path | None = None
+    reads_ignored_files: bool = False
+    #: Set if the server keeps secrets although access control is off. Any caller may read them.
+    open_secrets: SecretSettings | None = None
     hold_timeout_s: float = 7.0
     #: Used until an operator sets other values for the whole cluster.
     autopilot: AutopilotSettings = DEFAULT_SETTINGS

@@ -260,8 +260,8 @@ class ServerRole(AgentRole):
             self._issuer.configure(config)
         self.server.autopilot.configured = configured_autopilot(config)
         self.server.driver.reopen_log()
-        if (authorizer := self.server.authorizer) is not None:
-            authorizer.secrets.configure(secret_settings(config, self._plugins))
+        if self.server.secrets:
+            self.server.secrets.configure(secret_settings(config, self._plugins))
 
     @override
     async def stop(self, *, leave: bool) -> None:

@@ -7,7 +7,7 @@ from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.agent.local.anti_entropy import node_registration
 from registry.calls.base import WITH_TOKEN
 from registry.calls.credentials import CertificateCall
-from registry.config.values import AgentConfig
+from registry.config.values import AgentConfig, SecretsConfig
 from registry.plugins import Plugins
 from registry.raft.shell.settings import RaftSettings
 from registry.rpc.pool import RpcPoolSettings
@@ -18,6 +18,7 @@ from registry.server.acl.settings import AclSettings
 from registry.server.cluster.reconcile import LocalServerFacts
 from registry.server.peers.network import NetworkSettings
 from registry.server.secrets.keeper import SecretSettings
+from registry.server.secrets.memory_key import in_memory
 from registry.server.settings import ServerSettings
 from registry.state.level import announced_level
 from registry.storage.birth_time import born_at
@@ -59,6 +60,9 @@ def server_settings(
         reuses_id=bool(config.node_id),
         born_at=born_at(data_dir / "store") if data_dir else 0,
         is_dev=config.dev_mode,
+        release_dir=Path(config.release_dir) if config.release_dir else None,
+        reads_ignored_files=config.is_personal,
+        open_secrets=in_memory() if config.is_personal and not config.acl.enabled else None,
         hold_timeout_s=config.performance.rpc_hold_timeout_ns / SECOND,
         autopilot=configured_autopilot(config),
         kv_versions=config.kv_versions,
@@ -71,6 +75,8 @@ def server_settings(
 
 def secret_settings(config: AgentConfig, plugins: Plugins) -> SecretSettings:
     given = config.secrets
+    if config.is_personal and given == SecretsConfig():
+        return in_memory()
     return SecretSettings(plugins.key_services(), given.key_service, given.key_file)
 
 

@@ -150,7 +150,7 @@ class SelfChecks:
         # The rate limits of clients do not apply.
         caller = replace(Caller.of(agent, agent.acl.server_token), backend=server)
         leads = server.driver.is_leader
-        checks = (*self._core, *agent.plugins.self_checks())
+        checks = (*self._core, *server.self_checks, *agent.plugins.self_checks())
         due = (each for each in checks if leads or each.where == "server")
         results = await asyncio.gather(*(_run(each, caller) for each in due))
         found = [each for result in results for each in result]

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from registry.agent.telemetry.state_counts import StateGauge
     from registry.agent.watches.status import Results
     from registry.plugin_api import Configurations, Releases
+    from registry.server.leader import Task
     from registry.storage.store import Reader
     from registry.values.definitions import WatchDefinition
 
@@ -78,6 +79,15 @@ def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.appconfig.serve import reserved_keys
 
     sender = ChunkSender(server.state.propose)
+    tasks: list[Task] = []
+    checks = []
+    if root := server.settings.release_dir:
+        from registry.agent.self_checks.declaration import agent_check
+        from registry.features.appconfig.plan.directory_task import ServedDirectory
+
+        directory = ServedDirectory(server, sender, root)
+        tasks.append(directory.run)
+        checks.append(agent_check(name="release-dir", run=directory.findings, where="leader"))
     return ServerExtension(
         guards=[reserved_keys.guard(server.state)],
         preparations=steps(server, sender),
@@ -85,7 +95,9 @@ def registry_server(server: ServerParts) -> ServerExtension:
             partial(run_rollouts, server),
             partial(run_queues, server, sender),
             partial(sender.delete_leftovers, server.state.machine.reader),
+            *tasks,
         ],
+        self_checks=checks,
     )
 
 

@@ -20,7 +20,6 @@ from registry.enums import DefaultPolicy
 from registry.errors import TokenNotFound
 from registry.server.acl.observer import PermissionsObserver
 from registry.server.acl.server_tokens import ServerTokens, is_server_token
-from registry.server.secrets.keeper import SecretKeeper
 from registry.state.acl.grants import PERMISSIONS_TOPIC, Grant, permissions_of
 from registry.state.base import Query, WriteOrigin
 from registry.state.key_listings import KvKeys, KvList
@@ -88,7 +87,6 @@ class Authorizer:
         machine: StateMachine,
         grants: GrantSource,
         server_tokens: ServerTokens,
-        secrets: SecretKeeper,
         observer: PermissionsObserver | None,
         *,
         datacenter: str,
@@ -105,7 +103,6 @@ class Authorizer:
         self._version = 0
         #: None unless this server records the use of permissions.
         self.observer = observer
-        self.secrets = secrets
         self.recheck_s = grants.recheck_s
         machine.topics.listen(self._note_changes)
 

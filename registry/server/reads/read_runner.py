@@ -44,6 +44,7 @@ from registry.server.reads.decision import Facts, Step, decide
 from registry.server.reads.folder_listings import FolderListings
 from registry.server.reads.list_cache import ListCache
 from registry.server.reads.query_cache import QueryCache
+from registry.server.secrets.keeper import SecretKeeper
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
 from registry.state.base import LAG_S, Listing, Query, ReadOptions, ReadResult
 from registry.state.catalog.health import ChecksInState, NodeChecks
@@ -138,6 +139,7 @@ class Reads:
         has_own_checks: asyncio.Event | None,
         caches: Iterable[QueryCache] = (),
         completeness: CatalogCompleteness | None = None,
+        secrets: SecretKeeper | None = None,
     ) -> None:
         """`access` is None while access control is off. Only then `acl_mode_check` matters.
 
@@ -145,6 +147,7 @@ class Reads:
         a reboot. Without an agent, `has_own_checks` and `completeness` are None.
         """
         self._access = access
+        self._secrets = secrets
         self._acl_mode_check = acl_mode_check if access is None else None
         self._machine = machine
         self._freeze_at_start = machine.freeze
@@ -401,11 +404,13 @@ class Reads:
         own_index = subject_index(self._reader, query)
         value: Any  # mypy does not narrow `T` by the class of the query
         index, value = await self._run(query, options, resolved, permissions)
-        if resolved and self._access and options is not _FOR_VIEWS:
-            if type(query) is ResolveToken:
+        if options is not _FOR_VIEWS:
+            if resolved and self._access and type(query) is ResolveToken:
                 value = self._access.for_agent(value)
-            elif isinstance(query, SecretsQuery):
-                value = await self._access.secrets.revealed(value, resolved.permissions)
+            elif self._secrets and isinstance(query, SecretsQuery):
+                assert resolved or not self._access, "access control needs permissions"
+                allowed = resolved.permissions if resolved else ALL_PERMISSIONS
+                value = await self._secrets.revealed(value, allowed)
         hidden = Filtered.NO
         if permissions is not None:
             hidden = filtered(query, permissions, token, is_empty=not value)

@@ -38,7 +38,7 @@ class DecryptionChecks(msgspec.Struct, frozen=True, kw_only=True):
     peers: Peers
     token: str
     census: StateCensus
-    keeper: SecretKeeper | None  # None while access control is off
+    keeper: SecretKeeper | None  # None if this server keeps no secrets
     _log: LogLimiter = msgspec.field(default_factory=lambda: LogLimiter(lines_max=8))
 
     def handlers(self) -> CallHandlers:

@@ -370,6 +370,7 @@ def setting(key: Key, value: Any) -> dict[str, Any]:
 
 
 SHOWN = {key for keys in SHOWN_BY.values() for key in keys.split()}
+SHOWN.add("release_dir")  # it needs -dev; test_directory_task.py shows its effect
 #: test_key_verdicts.py covers the ignored keys.
 OTHER_KEYS = [
     key

@@ -10,7 +10,7 @@ from registry.config.flags import AGENT_FLAGS, agent_help, parse_agent_flags
 from registry.errors import ConfigError
 from registry.values.text.goflags import HelpWanted
 
-OURS = {"plugin-dir", "storage-engine"}
+OURS = {"plugin-dir", "release-dir", "storage-engine"}
 
 
 def test_all_flags_exist() -> None:

@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from registry.acl.permissions import Permissions
+from registry.appconfig.directory import Directory
 from registry.appconfig.files.profile_selection import (
     validate_name,
 )
@@ -52,6 +53,8 @@ class Attempt:
     caller: str = ""  # the name that a hold shows, if the token has one
     message: str = ""  # the reason that the caller has given
     dequeued: int = 0  # the number of the queued release that the leader plans afresh
+    #: The parsed files, if this server has read them from its own disk. The upload is then empty.
+    directory: Directory | None = None
     chunks: Sequence[bytes] = ()  # what must precede the prepared release in the log
 
     @property

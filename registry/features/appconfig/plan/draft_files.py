@@ -57,16 +57,10 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
 
     Returns early, with `plan.missing` set, if the client must first send more files.
     """
-    upload = attempt.proposal.upload
     only = attempt.proposal.only
     plan = attempt.plan
-    released = await attempt.read(_released, attempt.proposal.repository)
-    unsent = await in_sandbox(attempt.tenant, directory.unsent, upload, only, released)
-    stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
-    plan.missing = [path for path, digest in unsent.items() if digest not in stored]
-    if plan.missing:
+    if (parsed := attempt.directory or await _uploaded(attempt)) is None:
         return {}
-    parsed = await in_sandbox(attempt.tenant, directory.parse, upload, stored, only, released)
     if not attempt.has_level_8 and any(
         strategy.exclude for strategy, _ in parsed.tree.policies.values()
     ):
@@ -82,6 +76,19 @@ async def draft_files(attempt: Attempt) -> dict[str, str]:
     await attempt.read(_take_some if only else _take_all, attempt, tree)
     await attempt.read(_validate_approval, attempt, parsed.tree)
     return parsed.meanings
+
+
+async def _uploaded(attempt: Attempt) -> directory.Directory | None:
+    """Parse the upload, or set `plan.missing` and return None."""
+    upload = attempt.proposal.upload
+    only = attempt.proposal.only
+    released = await attempt.read(_released, attempt.proposal.repository)
+    unsent = await in_sandbox(attempt.tenant, directory.unsent, upload, only, released)
+    stored = await attempt.read(_stored_files, attempt, set(unsent.values()))
+    attempt.plan.missing = [path for path, digest in unsent.items() if digest not in stored]
+    if attempt.plan.missing:
+        return None
+    return await in_sandbox(attempt.tenant, directory.parse, upload, stored, only, released)
 
 
 def _validate_approval(attempt: Attempt, tree: Tree, reader: Reader) -> None:

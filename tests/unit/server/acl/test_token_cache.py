@@ -14,7 +14,6 @@ def test_short_lived_tokens_do_not_fill_the_cache() -> None:
         machine,
         Mock(find=grants.get),
         Mock(),
-        Mock(),
         None,
         datacenter="dc1",
         default_policy="deny",

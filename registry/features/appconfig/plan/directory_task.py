@@ -1,0 +1,183 @@
+"""The task of a `-dev` agent that releases each edit of its `release_dir`.
+
+Each edit becomes an ordinary release without a rollout, so every kind of client gets it. A thread
+keeps the parsed files, and the release has only the applications whose files have changed. The
+files are the user's own, so that thread needs no sandbox.
+"""
+
+import asyncio
+import logging
+import threading
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from registry.acl.permissions import ALL_PERMISSIONS
+from registry.appconfig.directory import Directory
+from registry.appconfig.files.profile_selection import Content
+from registry.appconfig.files.rollout_strategy import RolloutStrategy
+from registry.appconfig.uploads import Upload, pack
+from registry.appconfig.validation import validate_shared_files
+from registry.appconfig.working_copy import WorkingCopy, local_files_text
+from registry.errors import FilesError, InvalidInput
+from registry.features.appconfig.plan.attempt import Attempt, Conflict
+from registry.features.appconfig.plan.leader_step import prepare_release
+from registry.features.appconfig.plan.log_entry import ChunkSender
+from registry.features.appconfig.proposal import Plan, Proposal
+from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease
+from registry.runtime.watched_directory import WatchedDirectory
+from registry.server.extensions import ServerParts
+from registry.state.base import ReadOptions, Refused
+from registry.values.findings import Finding
+from registry.values.text.quote import first_few
+
+logger = logging.getLogger("registry.server")
+
+#: The name of the directory's repository, and of its quota in the sandbox.
+_REPOSITORY: Final = "release-dir"
+_NAMES_MAX: Final = 5
+
+
+class _Version(NamedTuple):
+    """The directory at one time."""
+
+    directory: Directory
+    contents: dict[str, Content]  # by application
+
+
+class ServedDirectory:
+    """Serves one directory, and knows which of its edits are not served."""
+
+    def __init__(self, server: ServerParts, sender: ChunkSender, root: Path) -> None:
+        self._server = server
+        self._sender = sender
+        self._root = root
+        self._released: _Version | None = None
+        self._stopped: set[str] = set()  # the applications that the last release has left out
+        self._errors: list[str] = []
+        self._stop_errors: list[str] = []
+        self._remarks: list[str] = []
+
+    async def findings(self, _: object) -> list[Finding]:
+        return [
+            Finding(
+                severity="warning",
+                text=f"An edit of {self._root} is not served: {error}",
+                remedy="Correct the file and save it. Until then, programs keep their values.",
+            )
+            for error in self._errors
+        ]
+
+    async def run(self) -> None:
+        """Release the directory now and after each edit, until cancelled."""
+        loop = asyncio.get_running_loop()
+        watched = WatchedDirectory(self._root)
+        copy = WorkingCopy()
+        versions = asyncio.Queue[_Version | str]()
+        stop = threading.Event()
+
+        def read() -> None:
+            loop.call_soon_threadsafe(versions.put_nowait, self._read(watched, copy))
+
+        self._released = None
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._release_newest(versions))
+                await asyncio.to_thread(read)
+                await asyncio.to_thread(watched.watch, read, stop)
+        finally:
+            stop.set()
+
+    def _read(self, watched: WatchedDirectory, copy: WorkingCopy) -> _Version | str:
+        """Return the directory without its approval policies, or its error. It blocks."""
+        try:
+            files = watched.scan()
+            reads_ignored = self._server.settings.reads_ignored_files
+            directory = copy.read(files, files.with_ignored_files() if reads_ignored else None)
+            validate_shared_files(directory.tree)
+        except (FilesError, InvalidInput) as error:
+            return str(error)
+        policies: dict[str, tuple[RolloutStrategy, tuple[str, ...]]] = {
+            app: (strategy, ()) for app, (strategy, _) in directory.tree.policies.items()
+        }
+        directory = replace(directory, tree=replace(directory.tree, policies=policies))
+        contents = {app: directory.tree.content_of(app) for app in directory.applications}
+        return _Version(directory, contents)
+
+    async def _release_newest(self, versions: asyncio.Queue[_Version | str]) -> None:
+        while True:
+            version = await versions.get()
+            while not versions.empty():
+                version = versions.get_nowait()
+            try:
+                errors = [version] if isinstance(version, str) else await self._release(version)
+            except (InvalidInput, Conflict) as error:
+                errors = [str(error)]
+            for text in (text for text in errors if text not in self._errors):
+                logger.error("an edit is not served: %s", text)
+            if self._errors and not errors:
+                logger.info("the directory has no more errors: path=%s", self._root)
+            self._errors = errors
+
+    async def _release(self, version: _Version) -> list[str]:
+        """Release what has changed, and return all errors that the directory has now."""
+        directory = version.directory
+        if not (self._released and self._released.directory.tree == directory.tree):
+            plan = await self._propose(directory, self._only(version))
+            self._released = version
+            self._stopped = {stop.application for stop in plan.stopped}
+            self._stop_errors = [f"{stop.application}: {stop.reason}" for stop in plan.stopped]
+            self._log(directory, plan)
+        local = (file.error for file in directory.tree.files if file.is_local and file.error)
+        return [*self._stop_errors, *local]
+
+    def _only(self, version: _Version) -> tuple[str, ...]:
+        """Return the applications to release, or none if that needs the whole directory."""
+        old = self._released
+        new = version.contents
+        claims = version.directory.tree.claims
+        # A claim such as `*` has names without a revision, which only a whole release reaches.
+        if not (old and old.directory.tree.claims == claims == tuple(new)):
+            return ()
+        apps = self._stopped.union(app for app in new if new[app] != old.contents.get(app))
+        return tuple(sorted(apps)) if all(app in new and new[app].files for app in apps) else ()
+
+    async def _propose(self, directory: Directory, only: tuple[str, ...]) -> Plan:
+        """Make the release. Raises `InvalidInput` or `Conflict` if it is refused."""
+        state = self._server.state
+        proposal = Proposal(
+            repository=_REPOSITORY,
+            upload=pack(Upload({}, {})),
+            only=only,
+            prunes=True,
+            takes_over=True,
+            is_immediate=True,
+        )
+        command = ApplyRelease(proposal=proposal, message="Saved files")
+        attempt_on = partial(Attempt, proposal, tenant=_REPOSITORY, permissions=ALL_PERMISSIONS)
+        while True:
+            await state.read_barrier(ReadOptions())
+            with closing(state.machine.snapshot()) as snapshot:
+                attempt = attempt_on(snapshot, is_dry_run=False, directory=directory)
+                result = await prepare_release(self._server, attempt, command)
+            if isinstance(result, ApplyRelease):
+                async with self._sender.sent(attempt.chunks):
+                    result = await state.propose(result)
+            if not isinstance(result, Refused):
+                return attempt.plan
+            if result != MOVED:  # otherwise a `release set` has come in between
+                raise Conflict(result.reason)
+
+    def _log(self, directory: Directory, plan: Plan) -> None:
+        if changed := [file.path for file in plan.files if file.action]:
+            logger.info("read the directory: changed=%s", first_few(changed, _NAMES_MAX))
+        remarks = [local_files_text(directory), *plan.warnings]
+        for remark in remarks:
+            if remark and remark not in self._remarks:
+                logger.log(
+                    logging.WARNING if remark in plan.warnings else logging.INFO, "%s", remark
+                )
+        self._remarks = remarks
