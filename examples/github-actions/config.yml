@@ -1,9 +1,10 @@
 # Copy this to .github/workflows/ of the repository that has your configuration in config/.
-# A pull request gets its plan as a comment. A merge is rolled out, and fails if it is rolled back.
+# A pull request is checked, and the job's summary shows what it changes. That needs no agent and no
+# token, so it also works for forks. A merge is rolled out, and fails if it is rolled back.
 # It releases to one cluster. To try each commit in staging first, see ../environments/pipeline.yml.
 #
-# The runner needs `registry` and `gh` on its path, and must reach an agent. A plan shows values:
-# give PLAN_TOKEN only read on config/, and keep RELEASE_TOKEN in the environment `production`.
+# The runner of the release needs `registry` on its path, and must reach an agent.
+# Keep RELEASE_TOKEN in the environment `production`.
 name: config
 "on":
   pull_request:
@@ -17,23 +18,24 @@ env:
   REGISTRY_EXPLAIN: "1"
 
 jobs:
-  plan:
+  check:
     if: github.event_name == 'pull_request'
-    runs-on: self-hosted
-    permissions: {contents: read, pull-requests: write}
+    runs-on: ubuntu-latest
+    permissions: {contents: read}
     steps:
       - uses: actions/checkout@v4
-      - name: Plan
-        env:
-          REGISTRY_HTTP_TOKEN: ${{ secrets.PLAN_TOKEN }}
-        # The exit status 2 only says that there are changes.
-        run: registry release plan config >"$RUNNER_TEMP/plan.txt" 2>&1 || test $? = 2
-      - name: Show it on the pull request
-        if: ${{ !cancelled() }}
-        env:
-          GH_TOKEN: ${{ github.token }}
-          NUMBER: ${{ github.event.number }}
-        run: sed 's/^/    /' "$RUNNER_TEMP/plan.txt" | tail -c 60000 | gh pr comment "$NUMBER" --body-file -
+        with:
+          # The commit is the merge of the pull request, and its first parent is the base branch.
+          fetch-depth: 2
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.14"}
+      - name: Install the registry
+        # Name your copy of the registry here, in the version that your servers run.
+        run: pip install "registry-agent @ git+https://git.example.com/registry.git@VERSION"
+      - name: Check
+        shell: bash  # with pipefail
+        run: registry release check config -since=HEAD^ -format=markdown | tee -a "$GITHUB_STEP_SUMMARY"
 
   release:
     if: github.event_name == 'push'

@@ -106,6 +106,7 @@ COMMANDS = {
     "plugins new": ("new_plugin", "Create a new plugin package"),
     "release apply": ("release.apply", "Write a directory of configuration as one release"),
     "release approve": ("release.rollouts", "Approve somebody else's release"),
+    "release check": ("release.check", "Check a directory of configuration without an agent"),
     "release diff": ("release.status_and_history", "Show what a release changes"),
     "release export": ("release.status_and_history", "Write a release into a directory"),
     "release import": ("release.import_kv", "Write a tree of keys as a directory of configuration"),
@@ -179,7 +180,7 @@ GROUPS = {
 }
 
 #: The commands that a group's help lists first, in the order in which a user needs them.
-EVERYDAY = {"release": ("plan", "apply", "status", "wait", "set", "rollback")}
+EVERYDAY = {"release": ("check", "plan", "apply", "status", "wait", "set", "rollback")}
 
 #: Commands and groups that need an agent's own code, prepare its host, or supervise programs.
 NOT_ON_WINDOWS = (

@@ -10,8 +10,10 @@ from typing import NamedTuple
 import pytest
 import yaml
 
+from registry.cli.main import main
 from registry.testing.process import wait_until
 from support.access.guarded import ROOT, GuardedThread, guarded_thread
+from support.inputs.working_copies import write_files
 from support.platforms.git_host import GitHost, git_host
 
 WORKFLOW = Path(__file__).parents[2] / "examples/github-actions/config.yml"
@@ -27,13 +29,15 @@ class Runner(NamedTuple):
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "REGISTRY_HTTP_ADDR": self.agent.address,
             "REGISTRY_HTTP_TOKEN": token,
-            "RUNNER_TEMP": str(self.host.bare.parent),
+            "GITHUB_STEP_SUMMARY": str(self.host.bare.parent / "summary.md"),
             "MESSAGE": "First\n\nmore",
         }
-        return subprocess.call(["bash", "-ec", script], cwd=directory, env=variables)
+        return subprocess.call(
+            ["bash", "-o", "pipefail", "-ec", script], cwd=directory, env=variables
+        )
 
     def run(self, commit: str, job: str = "release") -> int:
-        script = yaml.safe_load(WORKFLOW.read_text())["jobs"][job]["steps"][1]["run"]
+        script = yaml.safe_load(WORKFLOW.read_text())["jobs"][job]["steps"][-1]["run"]
         return self.shell(script, self.host.checkout(commit))
 
     @property
@@ -56,12 +60,21 @@ def test_a_job_passes_unless_the_release_is_refused(runner: Runner, tmp_path: Pa
 
     agent = runner.agent
     runner.host.push({MANIFEST: "rollout: {bake: 1s}"})
-    assert (run("release", "a: 1"), run("plan", "a: ["), run("plan", "a: 2")) == (0, 1, 0)
+    assert (run("release", "a: 1"), run("check", "a: 2"), run("check", "a: [")) == (0, 0, 1)
     agent.ok("PUT agent/service/register", body={"Name": "web"})
     wait_until(lambda: bool(agent.ok("GET catalog/service/web")), "the instance")
     assert (run("release", "a: ["), run("release", "a: 3")) == (1, 0)
     assert agent.ok("GET release/rollout/web")["State"] == "untried"
-    assert "~ a: 1 -> 2" in (tmp_path / "plan.txt").read_text()
+    assert "~ a: 1 -> 2" in (tmp_path / "summary.md").read_text()
+
+
+def test_the_hook_for_pre_commit_fails_for_a_broken_file(tmp_path, monkeypatch):
+    hooks = yaml.safe_load((WORKFLOW.parents[1] / "pre-commit/pre-commit-config.yaml").read_text())
+    words = hooks["repos"][0]["hooks"][0]["entry"].split()[1:]
+    monkeypatch.chdir(tmp_path)
+    for text, status in ("a: 1", 0), ("a: [", 1):
+        write_files(tmp_path, {WEB: text})
+        assert main(words) == status
 
 
 @pytest.mark.slow

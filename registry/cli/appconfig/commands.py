@@ -4,8 +4,9 @@ import math
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
 from queue import SimpleQueue
 
 from registry.cli.appconfig import options
@@ -13,7 +14,7 @@ from registry.cli.appconfig.instance import Heartbeat, Instance, Reporter
 from registry.cli.appconfig.last_good import LastGood
 from registry.cli.appconfig.restarts import Restarts
 from registry.cli.appconfig.sidecar import Sidecar
-from registry.cli.appconfig.source import Missing, Part, Source, Unusable
+from registry.cli.appconfig.source import AgentSource, Missing, Part, Source, Unusable
 from registry.cli.appconfig.supervisor import NOT_EXECUTABLE, NOT_FOUND, Changed, Events, Supervisor
 from registry.cli.appconfig.target import Target
 from registry.cli.appconfig.variables import VariableRules, without_credentials
@@ -41,6 +42,7 @@ def render(call: Invocation) -> None:
     release. With -follow, it keeps the files current, and reports as -instance.
 
     $ registry appconfig render web -profile=prod -format=yaml
+    $ registry appconfig render web -dir=config -profile=dev,local
     $ registry appconfig render proxy -follow -register -port=80 \\
     $   -health=http://localhost/ -file=nginx.conf=/etc/nginx/nginx.conf \\
     $   -check='nginx -t -c {}/nginx.conf' -reload='nginx -s reload'
@@ -80,10 +82,10 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
         # Survive a bad release: the program may be running, and the next release may be good.
         except Unusable as error:
             _say(str(error))
-    with _reporting(sidecar.reporter, instance):
+    with _reporting(call, sidecar.reporter, instance):
         if heartbeat := _heartbeat(instance):
             heartbeat.set_running(True)
-        sidecar.follow(call["settle"] / 1e9, sidecar.reporter.runs)
+        sidecar.follow(options.settle_s(call), sidecar.reporter.runs)
 
 
 @command(
@@ -103,6 +105,11 @@ def run(call: Invocation) -> int:
 
     $ registry appconfig exec web -profile=prod -env='DB_*' -register -port=8080 -- ./server
     $ registry appconfig exec web -env='DB_*' -register -service=web-worker -instance=w1 -- ./work
+
+    With -dir it needs no agent, and follows each saved edit. After a broken edit, the program keeps
+    its values. Profiles that select a file which git ignores are validated as they are combined.
+
+    $ registry appconfig exec web -dir=config -profile=dev,local -env='DB_*' -- ./server
     """
     options.validate_exec(call)
     app = call.arguments[0]
@@ -118,7 +125,7 @@ def run(call: Invocation) -> int:
     sidecar = _sidecar(call, target, instance)
     with _exit_on_sigterm(128 + signal.SIGTERM):
         first = _start(sidecar, _patience_s(call), reports=True, survives_rejection=True)
-        with _reporting(sidecar.reporter, instance):
+        with _reporting(call, sidecar.reporter, instance):
             return _supervise(call, sidecar, target, instance, base, first)
 
 
@@ -154,7 +161,7 @@ def _supervise(
         canary_release=lambda: target.canary_release,
     )
     if not call["once"]:
-        following = call["settle"] / 1e9, events.put
+        following = options.settle_s(call), events.put
         threading.Thread(target=sidecar.follow, args=following, name="follow", daemon=True).start()
     try:
         status = supervisor.run(first)
@@ -191,7 +198,7 @@ def _reload_signal(call: Invocation, instance: Instance) -> int:
 def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
     parts = [{**instance.selection, **each} for each in target.parts]
     last_good = None
-    if call["cache"] != "off" and not target.prints:
+    if call["cache"] != "off" and not (target.prints or call["dir"]):
         # The cache's key omits the instance id, which a new container may change, unless the id
         # chooses the profiles.
         profiles = {"of": instance.id} if instance.takes_reported_profiles else instance.profiles
@@ -204,8 +211,16 @@ def _sidecar(call: Invocation, target: Target, instance: Instance) -> Sidecar:
             any_agent=call["cache-any-agent"],
             keeps_secrets=call["cache"] == "secrets",
         )
-    source = Source(call.client, instance.app, parts, _say)
+    source = _source(call, instance.app, parts)
     return Sidecar(source, target, last_good, Reporter(instance.report, _say), _say)
+
+
+def _source(call: Invocation, app: str, parts: Sequence[Part]) -> Source:
+    if not call["dir"]:
+        return AgentSource(call.client, app, parts, _say)
+    from registry.cli.appconfig.directory_source import DirectorySource  # it loads the parsers
+
+    return DirectorySource(Path(call["dir"]), app, parts, _say)
 
 
 def _key(part: Part) -> Part:
@@ -215,6 +230,8 @@ def _key(part: Part) -> Part:
 
 
 def _patience_s(call: Invocation, default_s: float = math.inf) -> float:
+    if call["dir"]:
+        return 0
     return default_s if call["wait"] is None else float(call["wait"] / 1e9)
 
 
@@ -232,9 +249,9 @@ def _start(
 
 
 @contextmanager
-def _reporting(reporter: Reporter, instance: Instance) -> Iterator[None]:
+def _reporting(call: Invocation, reporter: Reporter, instance: Instance) -> Iterator[None]:
     """Keep the instance registered, and send its reports, during the block."""
-    if instance.follows and not instance.id:
+    if instance.follows and not (instance.id or call["dir"]):
         _say(
             "this command takes no part in rollouts, so a release that breaks its program is not "
             "rolled back; add -register, or -instance for a service that is registered"

@@ -91,7 +91,7 @@ class Instance:
     changes reports only for an instance that it has registered. Methods raise `RegistryError`.
     """
 
-    client: Client
+    connect: Callable[[], Client]  # not called without an `id`, so -dir needs no agent's settings
     app: str
     profiles: list[str]
     id: str
@@ -107,6 +107,10 @@ class Instance:
     _is_registered: bool = False
     _has_yielded: bool = False  # whether the id belonged to another's service at the last look
     _mutex: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def client(self) -> Client:
+        return self.connect()
 
     @property
     def selection(self) -> dict[str, object]:

@@ -14,7 +14,16 @@ from registry.cli.appconfig.instance import Instance, Registration, id_registere
 from registry.cli.appconfig.source import Part
 from registry.cli.appconfig.target import Output, Target
 from registry.cli.appconfig.variables import VariableRules, namespace, patterns
-from registry.cli.command import Invocation, UsageError, duration, duration_flag
+from registry.cli.command import (
+    CLIENT_FLAGS,
+    NAMESPACE_FLAG,
+    PARTITION_FLAG,
+    SERVER_FLAGS,
+    Invocation,
+    UsageError,
+    duration,
+    duration_flag,
+)
 from registry.cli.file_arguments import is_stdout
 from registry.values.text.goflags import Flag, integer, switch
 
@@ -61,7 +70,21 @@ INSTALLER = (
     duration_flag("command-timeout", "The time for -check and -reload; default 1m.", 60),
 )
 
+#: The flags that have no meaning with -dir.
+_NEED_AGENT = (
+    *("instance", "node", "register", "report", "wait", "drain"),
+    *("service", "port", "address", "health", "health-interval"),
+    *("cache", "cache-any-agent", "cache-dir"),
+    *(flag.name for flag in (*CLIENT_FLAGS, *SERVER_FLAGS, NAMESPACE_FLAG, PARTITION_FLAG)),
+)
+
 SHARED = (
+    _text(
+        "dir",
+        "path",
+        "Read this directory instead of an agent, and follow its edits. Files of values that git "
+        "ignores, such as local.yaml, are read too.",
+    ).strict(),
     # These select the values, so a script's unset variable must not pass for a missing flag.
     _list("profile", "name", "A profile", _profiles).strict(),
     _text(
@@ -81,7 +104,11 @@ SHARED = (
     switch("expand", "Replace ${name} in values by that value; ${name|url} escapes it for a URL."),
     Flag("mode", "The permissions of the files; default 0600.", file_mode, 0o600),
     *INSTALLER,
-    duration_flag("settle", "Apply a change when it has been stable this long; default 1s.", 1),
+    duration_flag(
+        "settle",
+        "Apply a change when it has been stable this long; default 1s, or 0.1s with -dir.",
+        1,
+    ),
     Flag(
         "wait",
         "How long to wait at the start for the agent, and for a first release. Default: no limit; "
@@ -153,13 +180,25 @@ def _need(call: Invocation, flags: str, *one_of: str) -> None:
             raise UsageError(f"-{flag} needs -{' or -'.join(one_of)}")
 
 
+def _validate_source(call: Invocation) -> None:
+    for flag in _NEED_AGENT if call["dir"] else ():
+        if flag in call.flags.given:
+            raise UsageError(f"-{flag} needs an agent, and -dir uses none: leave one of them out")
+
+
+def settle_s(call: Invocation) -> float:
+    return 0.1 if call["dir"] and "settle" not in call.flags.given else float(call["settle"] / 1e9)
+
+
 def validate_render(call: Invocation) -> None:
+    _validate_source(call)
     _need(call, "report", "instance")
     _need(call, "register", "follow")
     _need(call, "follow check reload", "out", "file")
 
 
 def validate_exec(call: Invocation) -> None:
+    _validate_source(call)
     if not (program := call.flags.trailing):
         raise UsageError("Missing program: give it after --")
     if len(call.arguments) != len(program) + 1 or not call.arguments[0]:
@@ -195,7 +234,15 @@ def instance_of(
         name = name or f"{app}-{socket.gethostname()}-{call['port']}"
     profiles = [profile for listed in call["profile"] for profile in listed]
     return Instance(
-        call.client, app, profiles, name, call["node"], service, follows, say, always_reports
+        lambda: call.client,
+        app,
+        profiles,
+        name,
+        call["node"],
+        service,
+        follows,
+        say,
+        always_reports,
     )
 
 

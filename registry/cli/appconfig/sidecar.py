@@ -28,7 +28,7 @@ RETRY = Backoff(2.5, WAIT_S)
 
 
 class Sidecar:
-    """Fetches configurations from the agent and installs them on this host.
+    """Fetches configurations from a source and installs them on this host.
 
     Only `write_again` may be called from a second thread.
     """
@@ -105,9 +105,9 @@ class Sidecar:
             try:
                 self._install(self._applied)
             except Unusable as error:
-                self._say(f"cannot write release {self._applied.release} again: {error}")
+                self._say(f"cannot write {self._applied.name} again: {error}")
             else:
-                self._say(f"the files have the content of release {self._applied.release}")
+                self._say(f"the files have the content of {self._applied.name}")
 
     def _install(self, result: Result) -> Changed:
         with self._installing:
@@ -133,7 +133,7 @@ class Sidecar:
         except Unusable as error:
             if self._last_good and isinstance(error, NotReloaded):
                 self._last_good.save(result)  # or our next start would write the former files
-            raise Unusable(f"release {result.release} is rejected: {error}", error.kind) from error
+            raise Unusable(f"{result.name} is rejected: {error}", error.kind) from error
         if self._last_good:
             self._last_good.save(result)
         self._failures = 0

@@ -1,7 +1,7 @@
 """Fetches the documents and files (parts) that a sidecar needs, all from the same release."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
@@ -29,6 +29,11 @@ class Result(Struct, frozen=True):
     is_canary: bool = False
     has_secrets: bool = False
 
+    @property
+    def name(self) -> str:
+        """What messages call it. A directory has no release number."""
+        return f"release {self.release}" if self.release else "the configuration"
+
 
 class Unusable(RegistryError):
     """The newest configuration cannot be used. The agent is told `kind`, but not the message."""
@@ -47,8 +52,25 @@ def is_outage(error: RegistryError) -> bool:
     return error.is_transient if isinstance(error, ApiError) else not isinstance(error, Unusable)
 
 
-class Source:
-    """Repeatedly requests the parts of an application's configuration."""
+class Source(Protocol):
+    """Where a sidecar gets the parts of an application's configuration."""
+
+    #: The release number in the last response, even if that was unusable; 0 for a directory.
+    release: int
+
+    @property
+    def can_wait(self) -> bool:
+        """Whether the next `get` would wait for a change."""
+
+    def get(self, wait_s: float = 0) -> Result:
+        """Return the current result. With `wait_s`, first wait up to that long for a change.
+
+        Raises `RegistryError`. After any error but `Unusable`, the next call does not wait.
+        """
+
+
+class AgentSource:
+    """Implements `Source` with requests to an agent."""
 
     def __init__(
         self, client: Client, app: str, parts: Sequence[Part], say: Callable[[str], None]
@@ -59,15 +81,10 @@ class Source:
         self._path = key_path("/v1/appconfig", app)
         self._parts = parts
         self._index = 0
-        #: The release number in the last answer, even if that answer was unusable.
         self.release = 0
         self._known = [("", b"")] * len(parts)  # the last ETag and body of each part
 
     def get(self, wait_s: float = 0) -> Result:
-        """Return the current result. With `wait_s`, first wait up to that long for a change.
-
-        Raises `RegistryError`. After any error but `Unusable`, the next call does not wait.
-        """
         try:
             for _ in range(_ROUNDS_MAX):
                 served = [self._read(at, 0 if at else wait_s) for at in range(len(self._parts))]

@@ -21,9 +21,9 @@ from registry.values.text.references import expanded, names_in
 
 _NAMES_SHOWN_MAX: Final = 50
 
-#: Matches the API's JSON escapes of `<`, `>` and `&`. It also matches an escaped backslash, so that
-#: the second backslash is not taken for the start of an escape.
-_HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u00(3c|3e|26)")
+#: Matches the API's JSON escapes, such as those of `<`, `>` and `&`. It also matches an escaped
+#: backslash, so that the second backslash is not taken for the start of an escape.
+_HTML_ESCAPE: Final = re.compile(rb"\\\\|\\u(003c|003e|0026|2028|2029)")
 
 
 class Output(NamedTuple):
@@ -43,7 +43,9 @@ class Output(NamedTuple):
         if "file" in self.part:
             return body
         if self.part["format"] == "json":
-            body = _HTML_ESCAPE.sub(lambda at: bytes([int(at[1], 16)]) if at[1] else at[0], body)
+            body = _HTML_ESCAPE.sub(
+                lambda at: chr(int(at[1], 16)).encode() if at[1] else at[0], body
+            )
         return body + b"\n" if body and not body.endswith(b"\n") else body
 
 

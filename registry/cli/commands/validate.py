@@ -1,14 +1,18 @@
 """`validate`: examines configuration files without an agent."""
 
 import logging
+import os
+import shlex
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 from registry.app.validation import installed_schema, validate_paths
 from registry.cli.command import FORMAT, CommandError, Invocation, command
 from registry.cli.findings_report import json_report, print_report
 from registry.cli.output import print_json
-from registry.config.validation_report import KeyStatus, warning_lines
-from registry.errors import ConfigError
+from registry.config.validation_report import KeyReport, KeyStatus, warning_lines
+from registry.errors import ConfigError, FilesError, InvalidInput
 from registry.values.text.goflags import Flag, switch
 
 
@@ -31,6 +35,7 @@ def validate(call: Invocation) -> int:
     that this host lacks are named, but do not make the configuration invalid. Files that only add
     definitions or some keys to an agent need no data_dir. If data_dir is that of a Consul client,
     it also says what the agent would take over, and fails if a service or a check would be lost.
+    For the configuration of applications, use `release check`.
     """
 
     if call["schema"]:
@@ -46,6 +51,12 @@ def validate(call: Invocation) -> int:
         findings, errors = validate_paths(call.arguments, call["config-format"], call["plugin-dir"])
     except ConfigError as error:
         raise CommandError("-config-format must be either 'hcl' or 'json") from error
+    if hint := _release_hint(call.arguments, findings) if errors.found else "":
+        failures = [finding for finding in findings if finding.verdict is KeyStatus.FAILS]
+        if not any(failure.place for failure in failures):  # they only miss an agent's settings
+            findings = [finding for finding in findings if finding not in failures]
+            errors.found.clear()
+        errors.found.append(ConfigError(hint))
     has_failures = any(each.verdict is KeyStatus.FAILS for each in findings)
     if call["strict"] and not errors.found:
         errors.found += map(ConfigError, warning_lines(findings))
@@ -57,9 +68,29 @@ def validate(call: Invocation) -> int:
     if errors.found:
         # On a terminal, the report above already shows the errors, so do not repeat them.
         is_shown = sys.stdout.isatty() and sys.stderr.isatty() and not call["quiet"]
-        details = 'see "Will fail" above' if is_shown and has_failures else errors.error.text()
+        details = (
+            'see "Will fail" above'
+            if is_shown and has_failures and not hint
+            else errors.error.text()
+        )
         sys.stdout.flush()
         raise CommandError(f"Config validation failed: {details}")
     if not call["quiet"]:
         print("Configuration is valid!")
     return 0
+
+
+def _release_hint(paths: list[str], findings: list[KeyReport]) -> str:
+    """Name `release check` if a directory has values for applications, and nothing for an agent."""
+    from registry.appconfig.files.layout_detection import has_applications
+    from registry.runtime.disk_tree import DiskTree
+
+    if not any(finding.verdict is KeyStatus.WORKS for finding in findings):
+        for path in filter(os.path.isdir, paths):
+            with suppress(FilesError, InvalidInput):
+                if has_applications(DiskTree(Path(path)).paths):
+                    return (
+                        f"{path} looks like the configuration of applications, not of an agent: "
+                        f"run `registry release check {shlex.quote(path)}`"
+                    )
+    return ""

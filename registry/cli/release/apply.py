@@ -174,15 +174,16 @@ def apply(call: Invocation) -> int:
     refused or stopped for an application, 3 if it is rolled back or held, 4 if it waits for
     approval or is paused or replaced, and 5 if it is served although no instance could try it.
     A commit that a later release has overtaken is not released, and exits with 4.
+    It needs -m, unless the agent runs with -dev and listens only on loopback.
 
     $ registry release apply config/ -m "Raise the pool size"
     $ registry release apply config/ -m "New database" -steps=zone:a,50% -bake=5m
     """
-    if not call["m"]:
-        raise UsageError("Missing -m with the reason for the release")
     directory = LocalDirectory(Path(call.only_argument("DIRECTORY")))
     body, answer = _plan_directory(call, directory, {"Message": call["m"]})
     found = answer.value
+    if not (call["m"] or found.message_is_optional):
+        raise UsageError("Missing -m with the reason for the release")
     if not call["force"] and (error := overtaken_error(call, directory, body["Commit"], found)):
         print(screen.plain(error), file=sys.stderr)
         return UNFINISHED
@@ -380,17 +381,16 @@ def _send_directory[Answer: (ManifestObject, ReleasePlanObject)](
                 return body, answer
             sent.update(missing)
     finally:
-        # A link that the release needs is an error. Any other may have been meant as a folder.
-        for path in sorted(directory.bad_links - sent - {MANIFEST}):
-            warn(f"left out: {directory.unreadable[path]}")
+        for warning in directory.left_out_links(sent):
+            warn(warning)
 
 
 def _plan_directory(
     call: Invocation, directory: LocalDirectory, fields: dict[str, Any]
 ) -> tuple[dict[str, Any], Decoded[ReleasePlanObject]]:
     fields |= _terms(call)
-    if ignored := sorted(each for each in directory.ignored if not each.endswith("/")):
-        warn(f"left out, since git ignores them: {screen.excerpt(', '.join(ignored))}")
+    for warning in directory.left_out():
+        warn(warning)
     fields |= {
         "Repository": call["repository"] or directory.repository(),
         "Commit": directory.commit(),

@@ -2,16 +2,30 @@
 
 import base64
 import re
-from collections.abc import Iterable
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 
+from registry.appconfig.files.profile_selection import MANIFEST
 from registry.appconfig.uploads import upload_of
 from registry.cli.command import CommandError, file_fails_as
+from registry.cli.on_call import screen
 from registry.cli.release.plans import UNNAMED
+from registry.errors import FilesError
 from registry.runtime.disk_tree import DiskTree, repository_name
 
 _COMMIT_ID: Final = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
+
+
+class _Checkout(DiskTree):
+    """The files of a commit. They are all tracked, even those that match a `.gitignore`."""
+
+    @override
+    def _ignored(self) -> set[str]:
+        return set()
 
 
 class LocalDirectory(DiskTree):
@@ -31,6 +45,36 @@ class LocalDirectory(DiskTree):
         if not self._git("rev-parse", "--quiet", "--verify", f"{later}^{{commit}}"):
             return False
         return self._git("merge-base", commit, later).strip() == commit
+
+    @contextmanager
+    def at(self, reference: str) -> Iterator[DiskTree | None]:
+        """Yield this folder as a commit has it; None if it is not there. Raises `FilesError`.
+
+        Git checks the files out, so that their line ends are those of the work tree.
+        """
+        if not self._is_in_git:
+            raise FilesError(f"{self.root} is not in a git repository, so it has no commits")
+        git = partial(self._git, failure=f"Cannot read {self.root} at {reference}")
+        commit = git("rev-parse", "-q", "--verify", "--end-of-options", f"{reference}^{{commit}}")
+        if not commit:
+            raise FilesError(f"git has no commit {reference}: check the name, or fetch that commit")
+        with tempfile.TemporaryDirectory() as temporary:
+            index = f"{temporary}/index"
+            git("-c", "core.splitIndex=false", "read-tree", commit.strip(), index=index)
+            git("checkout-index", "--all", f"--prefix={temporary}/files/", index=index)
+            folder = Path(temporary, "files", git("rev-parse", "--show-prefix").removesuffix("\n"))
+            yield _Checkout(folder) if folder.is_dir() else None
+
+    def left_out(self) -> list[str]:
+        """Return a warning if git ignores files here."""
+        ignored = sorted(path for path in self.ignored if not path.endswith("/"))
+        names = screen.excerpt(", ".join(ignored))
+        return [f"left out, since git ignores them: {names}"] if ignored else []
+
+    def left_out_links(self, needed: Iterable[str]) -> list[str]:
+        """Return a warning for each bad link that is not `needed`. It may be meant as a folder."""
+        paths = self.bad_links.difference(needed, [MANIFEST])
+        return [f"left out: {self.unreadable[path]}" for path in sorted(paths)]
 
     def repository(self) -> str:
         """Return a name such as "example.com/shop/config", from git's remote and the subfolder.

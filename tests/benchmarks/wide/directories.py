@@ -72,12 +72,26 @@ def _validate(path: str):
     return lambda site: site.command("validate", "config.json", path)
 
 
+def _write_application(site: Site) -> None:
+    (folder := site.directory / "applications/web").mkdir(parents=True, exist_ok=True)
+    (folder / "default.yaml").write_text("db: {host: localhost, pool: 5}\n")
+    (folder / "prod.yaml").write_text("db: {host: db.example.com}\n")
+    (folder / "schema.json").write_text('{"required": ["db"]}')
+
+
+def _check(site: Site) -> None:
+    site.command("release", "check", "applications")
+
+
 _JOBS = [
     Job("edit_one", "directory", _edit),
     Job("reload", "command", lambda it: it.command("reload")),
     Job("status", "command", lambda it: it.command("status", statuses=JUDGED), has_peer=False),
     Job("validate", "command", _validate("config.d/")),
     Job("validate_one_file", "command", _validate("all.json")),
+    # `check` of a small directory should cost no more than `validate` of a small file.
+    Job("validate_small", "command", _validate("config.d/s0.json")),
+    Job("check_small", "command", _check, _write_application, has_peer=False),
     Job("local_services", "HTTP", lambda it: it.get("/v1/agent/services", it.size)),
     Job("local_checks", "HTTP", lambda it: it.get("/v1/agent/checks", it.size)),
     Job("deregister_a_tenth", "command", _services("deregister"), _services("register")),

@@ -1,7 +1,11 @@
 """The config server, which Consul lacks. Each world makes another part of a repository large."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
+from benchmarks import scenes
+from benchmarks.agents import Fleet, poll
+from benchmarks.sides import Side
 from benchmarks.wide.site import Job, Site, World
 
 
@@ -52,11 +56,40 @@ def _fill_profiles(site: Site) -> None:
     _repository()(site)
 
 
-def _fill_applications(site: Site) -> None:
+def _write_applications(site: Site) -> None:
     for at in range(1, site.size):
         for name in "default", "prod":
             _write(site, f"app{at}/{name}.yaml", _values(site, 5))
+
+
+def _fill_applications(site: Site) -> None:
+    _write_applications(site)
     _repository()(site)
+
+
+def _with_release_dir(fleet: Fleet) -> Side:
+    directory = fleet.bench.new_directory()
+    fleet.program = replace(fleet.program, arguments=("-dev", f"-release-dir={directory}"))
+    side = scenes.one_server(fleet)
+    (side.front.directory / "repository").symlink_to(directory)
+    return side
+
+
+def _serve_edit(site: Site, limit_s: float = 1) -> None:
+    """Save a file, and fail unless its value is served in time."""
+    turn = next(site.turns)
+    _write(site, "web/default.yaml", f"turn: {turn}\n")
+
+    def is_served() -> bool:
+        return site.side.front.get("/v1/appconfig/web")["turn"] == turn
+
+    poll("the edit", is_served, limit_s, 0.05)
+
+
+def _fill_release_dir(site: Site) -> None:
+    _write_applications(site)
+    for _ in range(2):  # the second edit follows all reads of the new folders
+        _serve_edit(site, 120)
 
 
 def _fetch(form: str) -> Job:
@@ -75,11 +108,16 @@ _FETCHES = [
     *map(_fetch, ("json", "yaml", "env")),
     Job("config", "Python", lambda it: it.python(_CONFIG), _set, False),
 ]
+_CHECK = Job(
+    "check", "command", lambda it: it.command("release", "check", "repository"), has_peer=False
+)
+_EDIT = Job("edit_one", "directory", _serve_edit, has_peer=False)
 _LIST = Job("list", "HTTP", lambda it: it.get("/v1/release/applications", it.size), _set, False)
 
 WORLDS = [
     World("values", "values", 1000, _repository(0), _CHANGES + _FETCHES),
     World("overrides", "overrides", 20, _fill_overrides, _CHANGES),
     World("profiles", "profiles", 20, _fill_profiles, _CHANGES),
-    World("applications", "applications", 100, _fill_applications, [*_CHANGES, _LIST]),
+    World("applications", "applications", 100, _fill_applications, [*_CHANGES, _LIST, _CHECK]),
+    World("release_dir", "applications", 1000, _fill_release_dir, [_EDIT], _with_release_dir),
 ]

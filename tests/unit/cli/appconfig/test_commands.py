@@ -23,7 +23,7 @@ from registry.cli.appconfig import instance as instance_module
 from registry.cli.appconfig import options, sidecar
 from registry.cli.appconfig import restarts as restarts_module
 from registry.cli.appconfig.restarts import Restarts
-from registry.cli.appconfig.source import Source
+from registry.cli.appconfig.source import AgentSource
 from registry.cli.appconfig.supervisor import Changed, Event, Events, Signalled, Supervisor
 from registry.cli.appconfig.variables import VariableRules
 from registry.cli.command import Invocation
@@ -149,7 +149,9 @@ def test_a_signal_during_a_restart_ends_the_program(tmp_path: Path) -> None:
 def test_an_unreachable_agent_delays_no_restart() -> None:
     client = Client(Settings(address=f"127.0.0.1:{free_ports(1)[0]}"))
     service = instance_module.Registration(name="web", port=80, interval_ns=5 * 10**9)
-    instance = instance_module.Instance(client, "web", [], "web-1", "", service, follows=True)
+    instance = instance_module.Instance(
+        lambda: client, "web", [], "web-1", "", service, follows=True
+    )
     instance.register()
     may_stop = threading.Event()
     restarts = Restarts(instance, drain_s=3600, say=lambda _: None)
@@ -256,7 +258,7 @@ def following(server: Any) -> Iterator[tuple[Events, Mock]]:
     events = Events()
     reporter = Mock(instance_module.Reporter)
     target = options.target_of(call, VariableRules(["A"], "", {}), print, starts_program=True)
-    source = Source(call.client, "web", target.parts, print)
+    source = AgentSource(call.client, "web", target.parts, print)
     follower = sidecar.Sidecar(source, target, None, reporter, print)
     assert follower.start(0, survives_rejection=False).variables == {"A": "1"}
     thread = threading.Thread(target=follower.follow, args=(0.001, events.put), daemon=True)

@@ -201,7 +201,7 @@ def test_git_tells_two_directories_of_one_name_apart(registry: RunCommand, cli: 
 def test_the_help_starts_with_the_commands_of_the_guide(cli: RunCommand) -> None:
     guide = re.findall(r"\| `registry release (\w+)", (DOCS / "config-server.md").read_text())
     listed = re.findall(r"(?m)^    (\w+)", cli("release", "-h").out)
-    assert listed[:6] == guide[:6]
+    assert listed[:7] == guide[:7]
     assert sorted(listed) == [it.split()[1] for it in COMMANDS if it.startswith("release ")]
 
 
@@ -369,7 +369,6 @@ def test_set_says_that_it_reads_no_file(registry: RunCommand) -> None:
 
 def test_plan_apply_and_rollback(registry: RunCommand) -> None:
     directory({"shop/default.yaml": "pool: 5", "shop/prod.yaml": "url: db"})
-    assert "Missing -m" in registry("release", "apply", "config").err
     done = registry("release", "apply", "config", "-m", "first", "-format=json")
     assert done.status == 0, done.err
     first = json.loads(done.out)["Number"]
