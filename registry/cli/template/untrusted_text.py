@@ -7,10 +7,11 @@ template's own characters in `"server " ~ name ~ ";"` stay. All other text is a 
 """
 
 import re
-from collections.abc import Callable, ItemsView, Iterator, KeysView, ValuesView
+from collections.abc import Callable, Iterator, Set, ValuesView
 from typing import Any, Final, Self, SupportsIndex, override
 
 import msgspec
+from jinja2.utils import Namespace
 
 _UNSAFE: Final = re.compile(r"[^\w.:/@=\[\]-]")
 
@@ -52,10 +53,12 @@ def printed(value: Any, replaced: set[str]) -> Any:
             return value.printed
         case dict():
             return {printed(key, replaced): printed(item, replaced) for key, item in value.items()}
-        case list() | KeysView() | ValuesView() | ItemsView():
+        case list() | Set() | ValuesView():
             return [printed(item, replaced) for item in value]
         case tuple():
             return tuple(printed(item, replaced) for item in value)
+        case Namespace():
+            return Namespace(printed(value._Namespace__attrs, replaced))
         case msgspec.Struct():
             return type(value)(*printed(msgspec.structs.astuple(value), replaced))
     return value
