@@ -71,7 +71,7 @@ class Cache:
             response = self._get(ALL_INSTANCES_PATH, {}, (200,))
             # Only a service's own response tells whether some of its instances are hidden.
             self._all_services = {} if response.incomplete else instances_by_service(response.body)
-        return (self._all_services or {}).get(query.name)
+        return (self._all_services or {}).get(query.folded.name)
 
     def _fetch(self, query: Query) -> Any:
         response = self._get(*query.request, query.statuses)

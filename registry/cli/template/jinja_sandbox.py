@@ -1,13 +1,22 @@
 """Jinja's sandbox, with the rule of `untrusted_text` on each way in which it makes a string."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableMapping
 from functools import wraps
 from pathlib import Path
+from types import CodeType
 from typing import Any, Final, override
 
 import msgspec
-from jinja2 import BaseLoader, Environment, StrictUndefined, TemplateNotFound, Undefined, nodes
+from jinja2 import (
+    BaseLoader,
+    Environment,
+    StrictUndefined,
+    Template,
+    TemplateNotFound,
+    Undefined,
+    nodes,
+)
 from jinja2.compiler import CodeGenerator, Frame
 from jinja2.runtime import Context, LoopContext
 from jinja2.sandbox import SandboxedEnvironment
@@ -36,6 +45,17 @@ class _Loader(BaseLoader):
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._compiled: dict[str, CodeType] = {}
+
+    @override
+    def load(
+        self, environment: Environment, name: str, globals: MutableMapping[str, Any] | None = None
+    ) -> Template:
+        """Return a new template, but read and compile its file only once."""
+        if name not in self._compiled:
+            source, path, _ = self.get_source(environment, name)
+            self._compiled[name] = environment.compile(source, name, path)
+        return Template.from_code(environment, self._compiled[name], globals or {})
 
     @override
     def get_source(self, environment: Environment, template: str) -> tuple[str, str, None]:
@@ -69,8 +89,15 @@ class Sandbox(SandboxedEnvironment):
         #: The untrusted texts that were printed with replaced characters.
         self.replaced: set[str] = set()
         self.policies["json.dumps_kwargs"] = {"default": _for_json}
+        self.filters["items"] = _items
         for name, function in self.filters.items():
             self.filters[name] = (_exact if name in _EXACT_FILTERS else _tracking)(function)
+
+    def begin_rendering(self) -> None:
+        """Forget the last rendering. Jinja would keep the values of each imported template."""
+        assert self.cache is not None
+        self.cache.clear()
+        self.replaced = set()
 
     def _output(self, value: Any) -> Any:
         """Return what `{{ value }}` prints."""
@@ -109,6 +136,11 @@ class Sandbox(SandboxedEnvironment):
         if isinstance(obj, msgspec.Struct) and attribute in obj.__struct_fields__:
             return getattr(obj, attribute)  # the sandbox's checks would take most of the time
         return super().getattr(obj, attribute)
+
+
+def _items(mapping: Any) -> list[Any]:
+    """Jinja's own filter treats an undefined value as empty, so a typo would empty the file."""
+    return list(mapping.items())
 
 
 def _tracking(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -11,6 +11,7 @@ import msgspec
 
 from registry.cli.template.untrusted_text import untrusted
 from registry.client import Response, key_path
+from registry.errors import RemoteProtocolError
 from registry.values.catalog import CRITICAL, PASSING, WARNING, fold
 from registry.values.definitions import CONFIGURATION_KEYS
 
@@ -20,7 +21,7 @@ Kind = Literal["service", "services", "nodes", "key", "prefix", "config"]
 
 
 class Query(NamedTuple):
-    """One question of a template. The name of a service is folded."""
+    """One question of a template. A service keeps its spelling, on which ACL rules depend."""
 
     kind: Kind
     name: str = ""
@@ -31,6 +32,11 @@ class Query(NamedTuple):
         """Whether the result is an application's configuration, which may contain secrets."""
         is_key = self.kind in ("key", "prefix")
         return self.kind == "config" or (is_key and self.name.startswith(CONFIGURATION_KEYS))
+
+    @property
+    def folded(self) -> Query:
+        """The same for all spellings of one question."""
+        return self._replace(name=fold(self.name)) if self.kind == "service" else self
 
     @property
     def request(self) -> tuple[str, dict[str, Any]]:
@@ -53,6 +59,8 @@ class Query(NamedTuple):
 
     def result(self, response: Response) -> Any:
         """Return the result in a response. It is false if the response has no rows."""
+        if response.status == 404 and not response.index:  # as from a proxy without a route
+            raise RemoteProtocolError("a 404 without an index; is this the address of an agent?")
         return _RESULTS[self.kind](response.body if response.status == 200 else b"[]")
 
     @override
@@ -161,7 +169,7 @@ class _Decimal(float):
 
 
 def instances_by_service(body: bytes) -> dict[str, tuple[Instance, ...]]:
-    """Return the result of each service's query, from the response of `ALL_INSTANCES_PATH`."""
+    """Return the instances by folded service name, from the response of `ALL_INSTANCES_PATH`."""
     by_name: dict[str, list[Instance]] = {}
     for instance in _instances(body):
         by_name.setdefault(fold(instance.service), []).append(instance)

@@ -89,6 +89,7 @@ class Renderer:
 
     def follow(self, subscriptions: Subscriptions, settle_s: float) -> NoReturn:
         subscriptions.start()
+        self._begin_round(set())  # a SIGHUP may have come while the agent was away
         failures = 0
         while True:
             failures = 0 if self.install() else failures + 1

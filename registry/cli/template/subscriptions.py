@@ -104,6 +104,7 @@ class Subscriptions:
         self._warn = warn
         self._messages = SimpleQueue[_Message]()
         self._queries: set[Query] = set()
+        self._spellings: dict[Query, list[Query]] = {}  # by `Query.folded`
         self._topics: list[str] = []
         self._stream: _Follower | None = None
         self._blocking_reads: dict[Query, _Follower] = {}
@@ -120,6 +121,9 @@ class Subscriptions:
 
     def follow(self, queries: set[Query]) -> None:
         self._queries = queries
+        self._spellings = {}
+        for query in queries:
+            self._spellings.setdefault(query.folded, []).append(query)
         if (topics := topics_for(queries)) != self._topics:
             self._topics = topics
             if self._stream:
@@ -163,7 +167,8 @@ class Subscriptions:
             case Query():
                 return self._queries & {message}
             case _Item(topic, key):
-                return self._queries.intersection(queries_of(topic, key))
+                spellings = (self._spellings.get(query, ()) for query in queries_of(topic, key))
+                return set().union(*spellings)
             case _Reset():
                 return self._queries
             case _Position(topics, event_id) if topics is self._topics:

@@ -41,7 +41,7 @@ class TemplateFile:
     def render(self) -> tuple[bytes, set[str]]:
         """Return the content, and the untrusted texts in which characters were replaced."""
         self.queries = set()
-        self._sandbox.replaced = set()
+        self._sandbox.begin_rendering()
         try:
             content = self._template.render().encode(errors="surrogateescape")
         except Exception as error:  # a template's expressions can raise anything
@@ -66,7 +66,7 @@ class TemplateFile:
         unhealthy = (lambda status: status != PASSING) if passing_only else CRITICAL.__eq__
         return [
             instance
-            for instance in self._ask(Query("service", fold(_name(name, "service"))))
+            for instance in self._ask(Query("service", _name(name, "service")))
             if (instance.fails_open or not unhealthy(instance.status)) and _has_tag(instance, tag)
         ]
 
@@ -77,7 +77,7 @@ class TemplateFile:
         return list(self._ask(Query("nodes")))
 
     def key(self, name: str) -> object:
-        query = Query("key", _name(name, "key").removeprefix("/"))
+        query = Query("key", _name(_name(name, "key").removeprefix("/"), "key"))
         values = self._ask(query).values()
         return next(iter(values), StrictUndefined(f"{query}: this key does not exist"))
 

@@ -13,7 +13,9 @@ import psutil
 import pytest
 
 from registry.cli.template import subscriptions
+from registry.cli.template.cache import Cache
 from registry.cli.template.queries import Query
+from registry.cli.template.template_file import TemplateFile
 from registry.client import Client, Settings
 from registry.testing.process import AgentProcess, wait_until
 from support.agents.services import register_node
@@ -130,7 +132,7 @@ def test_keys_and_configuration_are_printed_unchanged(render, cli, client):
         ("a", (), None, 0o644),
         ("a", (), 0o640, 0o640),
         ("{{ config('modes').a }}", (), 0o644, 0o600),
-        ("{{ key('_appconfig/modes/default/config.json') }}", (), 0o644, 0o600),
+        ("{{ key('_appconfig/modes/default/-/config.json') }}", (), 0o644, 0o600),
         ("{{ config('modes').a }}", ("-mode=0640",), None, 0o640),
     ],
 )
@@ -151,6 +153,8 @@ def test_only_the_owner_reads_a_file_with_configuration(render, cli, source, fla
         ("{{ [key('no/such')] | tojson }}", (), "this key does not exist"),
         ("{{ service(key('no/such')) }}", (), "this key does not exist"),
         ("{{ service('') }}", (), "t.j2:1: expected the name of a service"),
+        ("{{ key('/') }}", (), "t.j2:1: expected the name of a key"),
+        ("{% for k, v in {}.typo | items %}{% endfor %}", (), "has no attribute 'typo'"),
         ("\n{{ config('nosuch').a }}", (), 't.j2:2: config("nosuch"): '),
         ("{{ {}.items }}", (), 'write ["items"] for a value'),
         ("\n{% for %}", (), "t.j2:2: Expected an expression"),
@@ -168,6 +172,16 @@ def test_a_failure_keeps_the_file_and_names_its_line(render, source, flags, reas
     assert (done.status, text_of("out")) == (1, "old")
     assert reason in done.err
     assert len(done.err.splitlines()) == 1
+
+
+@pytest.mark.parametrize("call", ["prefix('a/') | join", "key('a') | default('')"])
+def test_a_404_that_is_not_about_the_key_keeps_the_file(render, client, call):
+    """A reverse proxy responds like this while it has no route to the agent."""
+    Path("out").write_text("old")
+    address = f"-http-addr={client.settings.address}/v1/no-route"
+    done = render(f"{{{{ {call} }}}}", "-once", address, "t.j2:out")
+    assert (done.status, text_of("out")) == (1, "old")
+    assert "is this the address of an agent?" in done.err
 
 
 @pytest.mark.parametrize("words", [["t.j2"], ["t.j2:t.j2"], ["t.j2:a", "t.j2:./a"], ["no.j2:a"]])
@@ -217,6 +231,31 @@ def test_it_follows_what_it_has_read_and_one_result_decides_the_next(render, cli
         wait_until(lambda: text_of("reloads") == "\n" * 5, "one reload for each new file")
 
 
+@pytest.mark.parametrize(
+    "source", ["{% import 'part.j2' as p %}{{ p.a }}", "{% include 'part.j2' without context %}"]
+)
+def test_an_imported_template_asks_again_in_each_rendering(client, source):
+    Path("part.j2").write_text("{% set a = key('imported') %}{{ a }}")
+    Path("t.j2").write_text(source)
+    template = TemplateFile(Path("t.j2"), cache := Cache(client, print))
+    for value in (b"1", b"2"):
+        client.kv_put("imported", value)
+        cache.refresh(template.queries)
+        assert template.render() == (value, set())
+        assert template.queries == {Query("key", "imported")}
+        Path("part.j2").write_text("an edit counts only after SIGHUP")
+
+
+def test_a_service_with_capitals_loses_its_last_instance(client):
+    """ACL rules depend on letter case. Without an instance, only the request has the name."""
+    register_node(client, "o1", "10.0.0.1", "Orders")
+    token, _ = token_with(client, NODES + 'service "Orders" { policy = "read" }')
+    with following(client, "{{ service('Orders') | length }}", token=token["SecretID"]):
+        becomes("1")
+        client.put("/v1/catalog/deregister", json_body={"Node": "o1"})
+        becomes("0")
+
+
 def test_the_file_outlasts_lost_permissions_and_a_deleted_token(client):
     register_node(client, "p1", "10.0.0.1", "paid")
     token, policy = token_with(client, NODES + 'service "paid" { policy = "read" }')
@@ -256,6 +295,16 @@ def test_a_failed_reload_is_retried_and_sighup_reads_the_template(client):
         says("the former template stays in use")
         Path("t.j2").write_text("two")
         process.send_signal(signal.SIGHUP)
+        becomes("two")
+
+
+def test_sighup_counts_while_the_command_waits_for_its_first_data(client):
+    Path("token").write_text(str(uuid.UUID(int=1)))
+    with following(client, "one", "-token-file=token") as process:
+        says("ACL not found")
+        Path("t.j2").write_text("two")
+        process.send_signal(signal.SIGHUP)
+        Path("token").write_text(ROOT)
         becomes("two")
 
 

@@ -29,6 +29,12 @@ def test_the_topics_stay_within_the_limit():
         assert len(topics_for(keys + services)) <= limits.TOPICS.maximum
 
 
+@pytest.mark.parametrize(("kind", "topic"), [("service", "instances"), ("key", "names:lb/")])
+def test_long_names_do_not_make_the_url_too_long(kind, topic):
+    queries = [Query(kind, f"lb/{number}{'é' * 500}") for number in range(30)]
+    assert topics_for(queries) == [topic]
+
+
 def test_a_key_concerns_itself_and_each_prefix():
     queries = set(queries_of("names:a", "a/b"))
     assert {Query("key", "a/b"), Query("prefix", ""), Query("prefix", "a/")} <= queries
