@@ -43,7 +43,9 @@ class Excuses:
         self._app = app
         rollouts = sorted(undone, key=lambda rollout: rollout.number)
         self._numbers = {rollout.number for rollout in rollouts}
+        #: The instances that were down before each of them. One that has recovered may break again.
         self._down = set(rollouts[0].down if rollouts else ())
+        self._down.intersection_update(*(rollout.down for rollout in rollouts))
         self._index = release_of_rollout(reader, rollouts[0].number).create_index if rollouts else 0
         #: Whether an instance has passed the last of these rollouts that it took part in.
         self._has_passed = {

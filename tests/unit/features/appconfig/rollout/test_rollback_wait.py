@@ -102,6 +102,20 @@ async def test_an_instance_that_was_down_before_is_skipped(vault, release, numbe
     assert (done.status, "Skipped" in done.text) == (0, True)
 
 
+async def test_an_instance_that_was_down_only_before_an_earlier_rollback_counts(vault, release):
+    await apply(vault, FILES | HASTY)
+    await fail(vault)
+    await apply(vault, FILES | HASTY | BAD)
+    assert (await release("rollback", "web")).status == 0
+    check = {"Name": "web-check", "ServiceID": "web", "Status": "passing"}
+    await vault.register("n1", "web", Check=check)
+    await vault.ok(APPLY, body=setting("a", "3") | {"Now": True})
+    await runs(vault, 4)
+    await fail(vault)
+    done = await release("rollback", "web")
+    assert (done.status, "Skipped" in done.text) == (4, False)
+
+
 async def test_an_instance_that_has_passed_the_rollout_and_was_stopped_is_skipped(vault, release):
     async with fleet_of(vault, FILES | PATIENT) as fleet:
         stopped, running = await fleet.start(2)
