@@ -108,7 +108,9 @@ class Directory(msgspec.Struct, frozen=True):
         """Return what a cluster serves under this name, once it has accepted the files."""
         if app not in self.tree.applications:
             return revision_from_head(self.tree, app)
-        return Revision(self.tree.content_of(app), is_strict=True, needs_listing=True)
+        content = self.tree.content_of(app)
+        has_schemas = bool(content.schemas)
+        return Revision(content, is_strict=True, needs_listing=True, refuses_gaps=has_schemas)
 
     def validate(self, only: Collection[str] = ()) -> Validation:
         """Check the directory as a first release does. Raises `InvalidInput` if none is made.
@@ -128,9 +130,10 @@ class Directory(msgspec.Struct, frozen=True):
                 validation.problems.append(Problem(app, "broken", errors))
             elif not (revision := revisions.get(app)):
                 continue
-            elif errors := self.compare(app, room_bytes=0).errors:
-                validation.problems.append(Problem(app, "invalid", errors))
+            elif (compared := self.compare(app, room_bytes=0)).errors:
+                validation.problems.append(Problem(app, "invalid", compared.errors))
             else:
+                validation.warnings.extend(f"{app}: {text}" for text in compared.gaps)
                 validate_revision_size(len(msgspec.msgpack.encode(revision)))
                 part_count += len(revision.parts)
                 validation.warnings.extend(f"{app}: {text}" for text in approval_warnings(revision))
@@ -142,19 +145,24 @@ class Directory(msgspec.Struct, frozen=True):
         profiles = parameters.get("profile") or ()
         if name := parameters.get("file"):
             return self.whole_file(app, profiles, name)
-        return self.render(app, profiles, requested_style(parameters)).body
+        style = requested_style(parameters)
+        return self.render(app, profiles, style, is_masked=bool(parameters.get("masked"))).body
 
     def warning(self, app: str, profiles: Iterable[str]) -> str:
         """Name the profiles that select nothing, as the header `X-Registry-Warning` does."""
         unused = UnusedProfiles(app, self.revision(app), lambda _: True)
         return unused.warning(requested_profiles(app, profiles))
 
-    def render(self, app: str, profiles: Iterable[str], style: Style) -> Written:
+    def render(
+        self, app: str, profiles: Iterable[str], style: Style, *, is_masked: bool = False
+    ) -> Written:
         """Merge and write one configuration. Raises `NotFound` or `InvalidInput`."""
         revision, active = self._served(app, profiles)
         if errors := revision.content.errors_for(active):
             raise InvalidInput(errors[0])
-        return as_document(revision.sources_of_read(active, self.objects.__getitem__), style)
+        read = self.objects.__getitem__
+        schemas = [] if is_masked else revision.read_schemas(active, read)
+        return as_document(revision.sources(active, read) + schemas, style)
 
     def whole_file(self, app: str, profiles: Iterable[str], name: str) -> bytes:
         """Return the file that is served under `name`. Raises `NotFound` or `InvalidInput`."""

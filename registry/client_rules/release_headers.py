@@ -1,7 +1,20 @@
 """What the headers of a response from `/v1/appconfig/APP` say about the release in its body."""
 
 from collections.abc import Mapping
-from typing import NamedTuple, Self
+from typing import Final, NamedTuple, Self
+
+#: The parameters that change the body, and that agents before version 0.16 ignore. An agent names
+#: those that it has applied in the header `X-Registry-Applied`.
+CONFIRMED_PARAMETERS: Final = ("subtree", "env-separator")
+
+
+def ignored_text(parameters: Mapping[str, object], headers: Mapping[str, str]) -> str:
+    """Say which parameter of a successful read the agent has ignored; "" if none."""
+    applied = headers.get("x-registry-applied", "").split(", ")
+    for name in CONFIRMED_PARAMETERS:
+        if parameters.get(name) and name not in applied:
+            return f"the agent is too old for the option {name}: upgrade it to 0.16 or later"
+    return ""
 
 
 class ReleaseHeaders(NamedTuple):

@@ -16,6 +16,7 @@ from registry.appconfig.documents.names import (
     tree_of,
 )
 from registry.appconfig.documents.sources import Source
+from registry.appconfig.documents.subtrees import nodes_below
 from registry.appconfig.documents.values import (
     TypedKey,
     Untyped,
@@ -38,15 +39,15 @@ class Setting(NamedTuple):
 
 
 class Configuration:
-    """The result of `merge`."""
+    """The result of `merge`, or its subtree `root`, whose values have names relative to it."""
 
-    def __init__(self, sources: Sequence[Source], layers: Layers) -> None:
+    def __init__(self, sources: Sequence[Source], layers: Layers, root: str = "") -> None:
         self.sources = sources
         self.layers = layers
+        self.root = root
+        self._tree_nodes = nodes = nodes_below(layers, root) if root else layers.nodes
         #: The nodes that have a value, in output order for flat formats such as properties.
-        self.nodes = (
-            sorted(layers.nodes, key=lambda it: it.rank) if layers.is_flat else layers.nodes
-        )
+        self.nodes = sorted(nodes, key=lambda node: node.rank) if layers.is_flat else nodes
         self._has_secrets = any(each.secret for each in sources)
 
     @cached_property
@@ -54,7 +55,7 @@ class Configuration:
         """Hash the names, the values and their order. A secret is represented by its id."""
         names = [(each.path, each.is_variable) for each in self.nodes]
         values = [each.value for each in self.nodes]
-        tree_order = [each.name for each in self.layers.nodes]
+        tree_order = [each.name for each in self._tree_nodes]
         if self.layers.dialect == "spring":
             tree_order += (it.name for it in sorted(self.nodes, key=lambda it: it.binding_rank))
         return hashlib.sha256(pack([self.layers.dialect, names, values, tree_order])).hexdigest()
@@ -64,6 +65,10 @@ class Configuration:
         """The ids of the secrets that the result uses."""
         values = [each.value for each in self.nodes] if self._has_secrets else []
         return {each.id for each in secrets_in(values)}
+
+    def subtree(self, name: str) -> Configuration:
+        """Return the mapping `name` alone. Raises `InvalidInput` if there is none."""
+        return Configuration(self.sources, self.layers, name)
 
     def settings(self) -> dict[str, Setting]:
         """Return all settings by full name, such as `db.pool`. A list counts as one setting."""
@@ -101,7 +106,7 @@ class Configuration:
             yield name, former, None
 
     def tree(self) -> dict[str, Any]:
-        leaves = ((each.path, each.value) for each in self.layers.nodes)
+        leaves = ((each.path, each.value) for each in self._tree_nodes)
         if self.layers.dialect == "spring":
             leaves = ((tuple(map(_key_of, path)), _with_keys(value)) for path, value in leaves)
         return tree_of(leaves)

@@ -8,16 +8,20 @@ from typing import Any, NamedTuple, override
 
 from registry.errors import InvalidInput
 
+#: The keys and list indexes that lead to a value.
+Place = tuple[str | int, ...]
+
 
 class InvalidSchema(InvalidInput):
     """The schema itself is invalid. The message gives the reason in one line."""
 
 
 class Violation(NamedTuple):
-    path: tuple[str | int, ...]  # where in the validated value the error is
+    path: Place  # where in the validated value the error is
     keyword: str  # the schema keyword that failed, such as "type"
     message: str  # may quote the keys of the validated object, but never a value
     branches: tuple[tuple[Violation, ...], ...] = ()  # the errors of each branch of anyOf or oneOf
+    missing: str | None = None  # the key that the object at `path` must have, and lacks
 
     @override
     def __str__(self) -> str:
@@ -42,20 +46,49 @@ class Schema:
                 document, mask="the value", offline=True, validate_formats=True
             )
         except jsonschema_rs.ValidationError as error:
-            raise InvalidSchema(str(_violation(error))) from error
+            raise InvalidSchema(str(_violation(error, document))) from error
         except (ValueError, jsonschema_rs.ReferencingError) as error:
             raise InvalidSchema(" ".join(str(error).split())) from error
 
     def violations(self, value: Any) -> Iterator[Violation]:
         """Return the schema errors in the decoded JSON `value`. Raises `InvalidInput`."""
         try:
-            return map(_violation, self._validator.iter_errors(value))
+            return (_violation(error, value) for error in self._validator.iter_errors(value))
         except ValueError as error:
             raise InvalidInput("the value is nested too deeply, or is not JSON") from error
 
+    def write_only_places(self, value: Any) -> Iterator[tuple[str, ...]]:
+        """Yield the places in `value` that are marked `writeOnly`, with list indexes as strings."""
+        for unit in self._validator.evaluate(value).list()["details"]:
+            annotations = unit.get("annotations") or unit.get("droppedAnnotations")
+            if isinstance(annotations, dict) and annotations.get("writeOnly") is True:
+                words = unit["instanceLocation"].split("/")[1:]
+                yield tuple(word.replace("~1", "/").replace("~0", "~") for word in words)
 
-def _violation(error: Any) -> Violation:
+
+def _violation(error: Any, value: Any) -> Violation:
     keyword = str(error.schema_path[-1]) if error.schema_path else ""
     message = " ".join(error.message.splitlines())
-    branches = tuple(tuple(map(_violation, each)) for each in getattr(error.kind, "context", ()))
-    return Violation(tuple(error.instance_path), keyword, message, branches)
+    branches = tuple(
+        tuple(_violation(inner, value) for inner in branch)
+        for branch in getattr(error.kind, "context", ())
+    )
+    place, subject = _follow(error.instance_path, value)
+    is_missing = error.kind.name == "required" and isinstance(subject, dict)
+    return Violation(place, keyword, message, branches, error.kind.property if is_missing else None)
+
+
+def _follow(words: list[str | int], value: Any) -> tuple[Place, Any]:
+    """Return a path with the keys as `value` has them, and the value there or None.
+
+    The validator reports the key "404" as a number.
+    """
+    place: list[str | int] = []
+    for word in words:
+        if isinstance(value, list) and isinstance(word, int):
+            place.append(word)
+            value = value[word]
+        else:
+            place.append(str(word))
+            value = value.get(str(word)) if isinstance(value, dict) else None
+    return tuple(place), value

@@ -134,6 +134,10 @@ class Layers:
             _, value, rest = self._step(value, rest)
         return value
 
+    def folded(self, name: str) -> str:
+        """Return the form that all spellings of a name have in this dialect."""
+        return self._fold(name.replace(":", ".") if self.dialect == "dotnet" else name)
+
     def _add_document(self, document: Document) -> None:
         is_flat = _is_flat(document)
         is_dynaconf = document.dialect == "dynaconf"

@@ -1,48 +1,58 @@
 """Validates a merged configuration against a JSON Schema."""
 
 import json
-from collections.abc import Iterable, Iterator
-from itertools import islice
-from typing import Any, Final, Protocol
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple, Protocol
 
 from registry.appconfig.documents.json_format import guessed, read_json
-from registry.appconfig.documents.json_schema import InvalidSchema, Schema, Violation
+from registry.appconfig.documents.json_schema import InvalidSchema, Place, Schema, Violation
 from registry.appconfig.documents.parser import reading
+from registry.appconfig.documents.schema_gaps import Gap, gaps_of
 from registry.appconfig.documents.values import Secret, Untyped, bare, json_of, secrets_in
 from registry.errors import InvalidInput
 from registry.values.text.file_text import file_text
-
-#: At most this many schema errors are reported.
-ERRORS_MAX: Final = 100
 
 #: Schema keywords that can reject untyped text such as "5" although the number 5 would pass.
 _OF_TYPES: Final = ("type", "enum", "const", "anyOf", "oneOf")
 #: Schema keywords whose result depends on the values inside a list or mapping.
 _OF_CONTENTS: Final = ("enum", "const", "contains", "uniqueItems", "anyOf", "oneOf")
 
-_Place = tuple[str | int, ...]
+
+class Mismatch(NamedTuple):
+    """One error of a configuration. Its text quotes no value."""
+
+    text: str
+    gaps: tuple[Gap, ...] = ()  # the values that would resolve it, if it is about missing values
 
 
 class _Merged(Protocol):
     def tree(self) -> dict[str, Any]: ...
 
 
-def violations(schema: bytes, configuration: _Merged) -> list[str]:
-    """Return the schema errors, without quoting any value. Raises `InvalidSchema`.
+def mismatches(files: Mapping[str, bytes], configuration: _Merged) -> list[Mismatch]:
+    """Return the errors for the schemas in `files`, by path. An invalid schema is an error too.
 
     Text from an untyped format, such as "5" in an env file, counts as a number or a boolean where
     the schema expects one. A masked secret counts as present, and its value is not checked.
     """
-    errors = _errors(_read_schema(schema), configuration.tree())
-    return list(islice(dict.fromkeys(map(str, errors)), ERRORS_MAX))
-
-
-def schema_problems(path: str, schema: bytes, configuration: _Merged) -> list[str]:
-    """Like `violations`, with the schema's path in each text. A bad schema is a problem too."""
-    try:
-        return [f"does not match {path}: {error}" for error in violations(schema, configuration)]
-    except InvalidInput as error:
-        return [f"{path} is not a schema: {error}"]
+    problems = []
+    schemas = {}
+    for path, data in files.items():
+        try:
+            schemas[path] = _read_schema(data)
+        except InvalidSchema as error:
+            problems.append(Mismatch(f"{path} is not a schema: {error}"))
+    for path, schema in schemas.items():
+        try:
+            instance = _plain(tree := configuration.tree())
+            errors = _errors(schema, instance, tree)
+            for violation, gaps in zip(
+                errors, gaps_of(errors, [*schemas.values()], instance), strict=True
+            ):
+                problems.append(Mismatch(f"does not match {path}: {violation}", tuple(gaps)))
+        except InvalidInput as error:
+            problems.append(Mismatch(f"cannot be checked against {path}: {error}"))
+    return list(dict.fromkeys(problems))
 
 
 def _read_schema(data: bytes) -> Schema:
@@ -54,10 +64,10 @@ def _read_schema(data: bytes) -> Schema:
     return Schema(document)
 
 
-def _errors(schema: Schema, tree: dict[str, Any]) -> list[Violation]:
-    instance = _plain(tree)
+def _errors(schema: Schema, instance: Any, tree: dict[str, Any]) -> list[Violation]:
+    """Validate `instance`, which is `tree` as plain JSON, and convert its untyped strings."""
     errors = list(schema.violations(instance))
-    tried: set[_Place] = set()
+    tried: set[Place] = set()
     # Convert rejected text such as "5" to its type, and validate again. This is a loop because a
     # converted value can satisfy an `if` of the schema, whose `then` rejects more text.
     while places := set(_mistyped(errors)) - tried:
@@ -65,23 +75,22 @@ def _errors(schema: Schema, tree: dict[str, Any]) -> list[Violation]:
         for place in places:
             _retype(instance, tree, place)
         errors = list(schema.violations(instance))
-    return [_masked(each, tree) for each in errors if not _is_unknown(each, tree)]
+    return _certain(errors, tree)
 
 
 def _plain(value: Any) -> Any:
     return json.loads(json_of(value))
 
 
-def _find(tree: Any, place: _Place) -> tuple[_Place, Any]:
+def _find(tree: Any, place: Place) -> tuple[Place, Any]:
     """Follow the path `place` into `tree`, and return the path and value that were reached.
 
     The walk stops early at a secret, a scalar or a missing key.
     """
-    path: _Place = ()
+    path: Place = ()
     for word in place:
         if isinstance(tree, Secret) or not isinstance(inner := bare(tree), (dict, list)):
             break
-        # The validator reports a key such as "404" as a number.
         key: Any = str(word) if isinstance(inner, dict) else int(word)
         if isinstance(inner, dict) and key not in inner:
             break
@@ -90,7 +99,7 @@ def _find(tree: Any, place: _Place) -> tuple[_Place, Any]:
     return path, tree
 
 
-def _mistyped(errors: Iterable[Violation]) -> Iterator[_Place]:
+def _mistyped(errors: Iterable[Violation]) -> Iterator[Place]:
     for error in errors:
         if error.keyword in _OF_TYPES:
             yield error.path
@@ -98,7 +107,7 @@ def _mistyped(errors: Iterable[Violation]) -> Iterator[_Place]:
             yield from _mistyped(branch)
 
 
-def _retype(instance: Any, tree: dict[str, Any], place: _Place) -> None:
+def _retype(instance: Any, tree: dict[str, Any], place: Place) -> None:
     path, value = _find(tree, place)
     if isinstance(value, Untyped):
         text = value.lower() if value.lower() in ("true", "false") else value
@@ -114,9 +123,15 @@ def _is_unknown(error: Violation, tree: dict[str, Any]) -> bool:
     return is_about_values and not all(each.is_revealed for each in secrets_in(value))
 
 
+def _certain(errors: Iterable[Violation], tree: dict[str, Any]) -> list[Violation]:
+    return [_masked(error, tree) for error in errors if not _is_unknown(error, tree)]
+
+
 def _masked(error: Violation, tree: dict[str, Any]) -> Violation:
     """Mask an error about a secret, because its message may quote the keys inside the secret."""
     path, value = _find(tree, error.path)
     if isinstance(value, Secret):
         return Violation(path, error.keyword, "the secret does not fit the schema")
-    return error
+    return error._replace(
+        branches=tuple(tuple(_certain(branch, tree)) for branch in error.branches)
+    )

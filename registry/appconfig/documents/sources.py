@@ -15,6 +15,8 @@ MEDIA: Final = {
     "properties": "text/plain; charset=utf-8",
     "env": "text/plain; charset=utf-8",
 }
+#: What may stand between the levels in a variable's name.
+SEPARATOR: Final = re.compile("_{1,4}")
 #: Matches the setting with which a Spring document restricts itself to some profiles.
 ON_PROFILE: Final = re.compile(
     r"spring\.config\.activate\.on[-_]?profile(?:\[\d+\])?", re.IGNORECASE
@@ -31,8 +33,10 @@ class Source(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     value: str = ""  # the assigned value as JSON; empty for a masked secret
     secret: str = ""  # identifies the version of a secret
-    #: Whether `document` is instead a JSON Schema, which the result of the merge must match.
+    #: Whether `document` is instead a JSON Schema, whose required values the result must have.
     is_schema: Annotated[bool, Since(8)] = False
+    #: Whether no release has checked the result against that schema, so that the read has to.
+    is_unchecked: Annotated[bool, Since(8)] = False
 
 
 class Style(msgspec.Struct, frozen=True):
@@ -43,3 +47,5 @@ class Style(msgspec.Struct, frozen=True):
     has_origins: bool = False
     expands: bool = False  # whether references such as `${name}` are filled in
     skips_nulls: bool = False  # whether null sets no environment variable, instead of an empty one
+    subtree: str = ""  # the name of the only mapping to write, such as "db"
+    separator: str = ""  # between the levels in a variable's name; "" for the dialect's own

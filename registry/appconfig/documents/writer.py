@@ -14,7 +14,7 @@ from registry.appconfig.documents.configuration import Configuration
 from registry.appconfig.documents.json_format import write_json
 from registry.appconfig.documents.layers import Node, leaves_in
 from registry.appconfig.documents.line_formats import VARIABLE, write_env, write_properties
-from registry.appconfig.documents.names import name_of, scalars_of
+from registry.appconfig.documents.names import below, name_of, scalars_of
 from registry.appconfig.documents.parser import Document
 from registry.appconfig.documents.references import expand, texts_by_name
 from registry.appconfig.documents.sources import Style
@@ -58,7 +58,7 @@ def write(configuration: Configuration, style: Style) -> bytes:
     Raises `Unwritable`, as all functions of this module do.
     """
     if style.expands:
-        texts = texts_by_name(configuration.nodes)
+        texts = _referable(configuration)
         for node in configuration.nodes:
             expand(node, texts)
     if style.format == "properties":
@@ -70,13 +70,18 @@ def write(configuration: Configuration, style: Style) -> bytes:
     return bounded(data, style)
 
 
+def _referable(configuration: Configuration) -> dict[str, str]:
+    """Return what a reference can name. It has the full name, also inside a subtree."""
+    return texts_by_name(configuration.layers.nodes if configuration.root else configuration.nodes)
+
+
 def _for_shell(configuration: Configuration, style: Style) -> bytes:
     """Write the format `env`. Its last line names the variables that are left out, if any.
 
     A setting such as `path` must not replace the shell's `PATH`. An env file that sets such a
     variable by its own name does mean it.
     """
-    variables = environment(configuration, skips_nulls=style.skips_nulls)
+    variables = environment(configuration, skips_nulls=style.skips_nulls, separator=style.separator)
     named = {node.name for node in configuration.nodes if node.is_variable}
     reserved = (variables.keys() & _OF_SHELL) - named
     invalid = {name for name in variables if not VARIABLE.fullmatch(name)}
@@ -199,12 +204,14 @@ def _unique(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
-def environment(configuration: Configuration, *, skips_nulls: bool = False) -> dict[str, str]:
+def environment(
+    configuration: Configuration, *, skips_nulls: bool = False, separator: str = ""
+) -> dict[str, str]:
     """Return environment variables: `db.pool` as `DB_POOL`, names from env files unchanged.
 
     If an env file and another file set one variable, the higher layer wins.
     """
-    found, owners, clashes = _environment(configuration)
+    found, owners, clashes = _environment(configuration, separator)
     if clashes:
         variable, names = next(iter(clashes.items()))
         raise Unwritable(f"{names} both map to the variable {variable}")
@@ -220,9 +227,12 @@ def offered_variables(configuration: Configuration, style: Style) -> OfferedVari
     used: dict[str, list[str]] = {}
     variables_of: dict[str, list[str]] = {}
     if style.expands:
-        texts = texts_by_name(configuration.nodes)
+        texts = _referable(configuration)
         for node in configuration.nodes:
-            variables_of[node.name] = [name for name, _ in _variables(node, dialect)]
+            full_name = below(configuration.root, node.name) if configuration.root else node.name
+            variables_of[full_name] = [
+                name for name, _ in _variables(node, dialect, style.separator)
+            ]
             try:
                 used[node.name] = expand(node, texts)
             except Unwritable as error:
@@ -237,19 +247,19 @@ def offered_variables(configuration: Configuration, style: Style) -> OfferedVari
         uses = sorted(name for each in settings for name in variables_of.get(each, ()))
         return VariableObject(text, uses=tuple(uses)) if uses else text
 
-    found, owners, clashes = _environment(configuration)
+    found, owners, clashes = _environment(configuration, style.separator)
     return {name: None if name in clashes else offer(found[name], owners[name]) for name in found}
 
 
 def _environment(
-    configuration: Configuration,
+    configuration: Configuration, separator: str
 ) -> tuple[dict[str, str], dict[str, Node], dict[str, str]]:
     """Return, by variable: its text, the node that sets it, and the names that clash in it."""
     found: dict[str, str] = {}
     clashes: dict[str, str] = {}
     owners: dict[str, Node] = {}
     for node in configuration.nodes:
-        for variable, text in _variables(node, configuration.layers.dialect):
+        for variable, text in _variables(node, configuration.layers.dialect, separator):
             if "\0" in text or "\0" in variable:
                 raise Unwritable(f"{node.name} has a zero byte, which a variable cannot contain")
             owner = owners.get(variable, node)
@@ -261,7 +271,7 @@ def _environment(
     return found, owners, clashes
 
 
-def _variables(node: Node, dialect: Dialect) -> Iterator[tuple[str, str]]:
+def _variables(node: Node, dialect: Dialect, separator: str) -> Iterator[tuple[str, str]]:
     """Yield the variables of one value.
 
     A list is written as JSON, except for Spring (`DB_HOSTS_0`) and .NET (`DB__HOSTS__0`).
@@ -273,11 +283,13 @@ def _variables(node: Node, dialect: Dialect) -> Iterator[tuple[str, str]]:
             words = (word.strip("[]") for word in path)
             # Keep `.` and `-` for .NET. It translates only `__`, so `_` would give a different
             # name.
-            name = "__".join(words).upper() if dialect == "dotnet" else _variable("_".join(words))
-            yield name, text
+            if dialect == "dotnet":
+                yield (separator or "__").join(words).upper(), text
+            else:
+                yield _variable(".".join(words), separator), text
     else:
-        yield _variable(node.name), text_of(node.value)
+        yield _variable(node.name, separator), text_of(node.value)
 
 
-def _variable(name: str) -> str:
-    return _NOT_IN_VARIABLE.sub("_", name).upper()
+def _variable(name: str, separator: str) -> str:
+    return _NOT_IN_VARIABLE.sub("_", name.replace(".", separator or "_")).upper()

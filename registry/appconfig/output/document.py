@@ -11,6 +11,7 @@ import msgspec
 
 from registry.appconfig.documents.sources import Source, Style
 from registry.appconfig.files.profile_selection import digest_of
+from registry.appconfig.revisions.gaps import are_secrets, gaps_in, is_within, read_text
 from registry.appconfig.revisions.revision import unpacked
 from registry.errors import InvalidInput
 
@@ -26,6 +27,7 @@ SPRING: Final = "spring"
 #: Like `SPRING`, but as a list with one entry for each file.
 SPRING_SOURCES: Final = "spring-sources"
 
+_WHOLE: Final = Style()
 _PROBLEMS_SHOWN_MAX: Final = 3
 
 
@@ -36,26 +38,42 @@ class Written(msgspec.Struct, frozen=True):
     secrets: list[str]  # the ids of the secrets that the configuration uses
 
 
-def written(sources: list[Source], write: Callable[[Configuration], bytes]) -> Written:
-    """Merge compressed sources, and write the result. Raises `InvalidInput`."""
+def written(
+    sources: list[Source], write: Callable[[Configuration], bytes], style: Style = _WHOLE
+) -> Written:
+    """Merge compressed sources, and write the result or its subtree. Raises `InvalidInput`."""
     from registry.appconfig.documents.configuration import merge
 
     sources = unpacked(sources)
     configuration = merge([source for source in sources if not source.is_schema])
-    _validate(configuration, [source for source in sources if source.is_schema])
+    if schemas := [source for source in sources if source.is_schema]:
+        _validate(configuration, schemas, style.subtree)
     digest = configuration.digest  # of the values as they are stored: `write` may expand them
     secrets = sorted(configuration.secrets)
+    if style.subtree:
+        configuration = configuration.subtree(style.subtree)
+        if not style.expands:  # a reference may name a secret outside the subtree
+            secrets = sorted(configuration.secrets)
     body = write(configuration)
     tag = digest_of(digest.encode() + body)[:32]
     return Written(body, digest, tag, secrets)
 
 
-def _validate(configuration: Configuration, schemas: list[Source]) -> None:
-    for schema in schemas:
-        from registry.appconfig.documents.schema_violations import schema_problems
+def _validate(configuration: Configuration, schemas: list[Source], subtree: str) -> None:
+    """Raise `InvalidInput` if what is read lacks a value, or if an unchecked value is wrong."""
+    from registry.appconfig.documents.schema_violations import mismatches
 
-        if problems := schema_problems(schema.origin, schema.document, configuration):
-            raise InvalidInput(f"the configuration {'; '.join(problems[:_PROBLEMS_SHOWN_MAX])}")
+    def is_read(name: str) -> bool:
+        names = [*map(configuration.layers.folded, (name, subtree))]
+        return not subtree or is_within(*names) or is_within(*reversed(names))
+
+    problems = mismatches({schema.origin: schema.document for schema in schemas}, configuration)
+    if any(schema.is_unchecked for schema in schemas):
+        errors = [problem.text for problem in problems if not are_secrets(problem.gaps)]
+        if errors:
+            raise InvalidInput(f"the configuration {'; '.join(errors[:_PROBLEMS_SHOWN_MAX])}")
+    if gaps := [gap for gap in gaps_in(problems) if is_read(gap.name)]:
+        raise InvalidInput(read_text(gaps))
 
 
 def as_document(sources: list[Source], style: Style) -> Written:
@@ -76,7 +94,7 @@ def as_document(sources: list[Source], style: Style) -> Written:
     if style.format == SPRING_SOURCES:
         return written(sources, property_sources)
     if style.format == VARIABLES:
-        return written(sources, lambda merged: as_json(offered_variables(merged, style)))
+        return written(sources, lambda merged: as_json(offered_variables(merged, style)), style)
     if style.format == TEXTS:
-        return written(sources, lambda merged: as_json(texts_by_name(merged.nodes)))
-    return written(sources, lambda merged: write(merged, style))
+        return written(sources, lambda merged: as_json(texts_by_name(merged.nodes)), style)
+    return written(sources, lambda merged: write(merged, style), style)

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from registry.appconfig.documents.sources import MEDIA, Style
+from registry.appconfig.documents.sources import MEDIA, SEPARATOR, Style
 from registry.appconfig.files.profile_selection import Content
 from registry.appconfig.output.document import TEXTS, VARIABLES
 from registry.appconfig.revisions.revision import Profiles
@@ -30,11 +30,17 @@ def requested_style(parameters: Mapping[str, Any]) -> Style:
         has_origins=bool(parameters.get("origins")),
         expands=bool(parameters.get("expand")),
         skips_nulls=bool(parameters.get("skip-nulls")),
+        subtree=parameters.get("subtree") or "",
+        separator=parameters.get("env-separator") or "",
     )
     if style.format not in FORMATS:
         raise InvalidInput(f"unknown format: {style.format}; known formats: {', '.join(FORMATS)}")
     if style.has_origins and style.format not in ("json", "yaml"):
         raise InvalidInput("origins needs the format json or yaml")
+    if not is_printable(style.subtree) or len(style.subtree.encode()) > NAMES_BYTES_MAX:
+        raise InvalidInput(f"invalid subtree: use up to {NAMES_BYTES_MAX} bytes of printable text")
+    if style.separator and not SEPARATOR.fullmatch(style.separator):
+        raise InvalidInput("env-separator must be one to four underscores")
     return style
 
 

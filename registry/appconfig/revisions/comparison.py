@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from registry.appconfig.documents.sources import Source
 from registry.appconfig.files.profile_selection import DEFAULT, Content, FileLevels
 from registry.appconfig.files.rollout_strategy import EACH_PROFILE
+from registry.appconfig.revisions import gaps
 from registry.appconfig.revisions.profile_refusals import approved_sets
 from registry.appconfig.revisions.revision import Override, Profiles, Revision, label_of
 from registry.errors import InvalidInput
@@ -23,6 +24,8 @@ from registry.values.fields.levels import Since
 
 if TYPE_CHECKING:
     from registry.appconfig.documents.configuration import Configuration, Setting
+    from registry.appconfig.documents.schema_gaps import Gap
+    from registry.appconfig.documents.schema_violations import Mismatch
 
 #: The size limit for the list of changes in a plan. A change to a shared file is listed, and
 #: counted, once for each application and profile that it affects.
@@ -69,6 +72,11 @@ class Comparison(msgspec.Struct):
     errors: list[str] = []
     override_errors: list[str] = []
     warnings: list[str] = []
+    gaps: list[str] = []  # says which reads fail, because a required value is missing
+    #: The errors about gaps that would open for a running instance. They are among `errors`.
+    refusals: list[str] = []
+    #: Whether a running instance is served although it lacks a value, and would now be refused.
+    ends_served_gap: bool = False
     emptied: list[str] = []  # the profiles whose configuration the new files leave empty
     #: "PROFILE NAME" -> new value in the files, for each changed setting that an override hides.
     hidden: dict[str, bytes | None] = {}
@@ -119,6 +127,7 @@ class Merger:
         self._merge = lru_cache(_MERGES_KEPT)(merge)
         self.read = cache(lambda digest: zlib.decompress(pair.objects[digest]))
         self._of_files: dict[tuple[Content, Profiles], Result] = {}
+        self._problems: dict[tuple[Revision, Profiles], list[Mismatch]] = {}
 
     def files_alone(self, revision: Revision, profiles: Profiles) -> Result:
         key = revision.content, profiles
@@ -144,17 +153,31 @@ class Merger:
         except InvalidInput as error:
             return Result(self._merge(()), files, str(error), is_served)
 
-    def problems(self, revision: Revision, result: Result) -> list[str]:
+    def problems(self, revision: Revision, profiles: Profiles) -> list[Mismatch]:
         """Return the merge error of a configuration, or else its schema errors."""
-        from registry.appconfig.documents.schema_violations import schema_problems
+        from registry.appconfig.documents.schema_violations import Mismatch, mismatches
 
-        if result.error:
-            return [result.error]
-        return [
-            problem
-            for file in revision.content.schemas
-            for problem in schema_problems(file.path, self.read(file.digest), result.configuration)
-        ]
+        if (key := (revision, profiles)) not in self._problems:
+            result = self.result(revision, profiles)
+            schemas = {file.path: self.read(file.digest) for file in revision.content.schemas}
+            self._problems[key] = (
+                [Mismatch(result.error)]
+                if result.error
+                else mismatches(schemas, result.configuration)
+            )
+        return self._problems[key]
+
+    def errors(self, revision: Revision, profiles: Profiles) -> list[Mismatch]:
+        """Return the problems of a configuration, except for the gaps that a release may leave."""
+        problems = self.problems(revision, profiles)
+        if not revision.refuses_gaps:
+            return problems
+        plain = {gap for gap in gaps.gaps_in(problems) if not gap.is_secret}
+        if plain and not profiles and (others := _released_profiles(revision)):
+            plain &= {
+                gap for other in others for gap in gaps.gaps_in(self.problems(revision, other))
+            }
+        return [problem for problem in problems if not problem.gaps or plain & {*problem.gaps}]
 
     def file_value(self, revision: Revision, profiles: Profiles, name: str) -> bytes | None:
         """Return a setting's JSON value in the files, ignoring overrides; None if it has none."""
@@ -176,6 +199,11 @@ def configurations(revision: Revision) -> list[Profiles]:
         return []
     single: list[Profiles] = [(name,) for name in revision.profiles]
     return [(), *single] if revision.content.select(()) or not single else single
+
+
+def _released_profiles(revision: Revision) -> list[Profiles]:
+    """Return each profile alone, except those that select a file which git ignores."""
+    return [(name,) for name in revision.profiles if not revision.content.selects_local([name])]
 
 
 def _combinations(pair: RevisionPair) -> list[Profiles]:
@@ -213,6 +241,7 @@ def compare(pair: RevisionPair, room_bytes: int, errors_max: int = ERRORS_MAX) -
     merger = Merger(pair)
     comparison = Comparison(room_bytes)
     validated = configurations(pair.new)
+    left: dict[Profiles, list[Gap]] = {}
     listed = dict.fromkeys((*validated, *configurations(pair.old), *_combinations(pair)))
     for profiles in listed | dict.fromkeys([(), *pair.reported]):
         if _inputs(pair.old, profiles) == _inputs(pair.new, profiles):
@@ -228,11 +257,18 @@ def compare(pair: RevisionPair, room_bytes: int, errors_max: int = ERRORS_MAX) -
             _add_changes(comparison, pair.app, profiles, chain(first, changes))
         if is_changed and profiles in listed and _is_emptied(merger, pair, profiles, new):
             comparison.emptied.append(f"profile {label_of(*profiles)}")
-        if profiles in validated and not pair.new.content.selects_local(profiles):
-            _add_problems(comparison, merger, pair, profiles, (old, new))
+        is_validated = profiles in validated and not pair.new.content.selects_local(profiles)
+        if is_validated:
+            _add_problems(comparison, merger, pair, profiles, is_mergeable=not new.error)
             comparison.warnings += _override_warnings(
                 profiles, old.configuration, new.configuration
             )
+        if pair.new.refuses_gaps and (is_validated or profiles in pair.reported):
+            left[profiles] = gaps.gaps_in(merger.problems(pair.new, profiles))
+            if left[profiles] and profiles in pair.reported:
+                _add_refusal(comparison, merger, pair, profiles)
+    if not comparison.errors:
+        comparison.gaps = list(islice(gaps.plan_lines(left), errors_max))
     comparison.hidden = dict(_hidden_changes(merger, pair))
     for texts in comparison.errors, comparison.override_errors, comparison.warnings:
         del texts[errors_max:]
@@ -243,7 +279,9 @@ def _inputs(revision: Revision, profiles: Profiles) -> object:
     """Return all that the configuration of these profiles and its problems depend on."""
     content = revision.content
     whole = content.whole_files(profiles)
-    return revision.select(profiles), whole, content.schemas, bool(content.files)
+    # Without a profile, a value may be missing only if there are profiles that set it.
+    gap_rules = revision.refuses_gaps and (True, bool(profiles or _released_profiles(revision)))
+    return revision.select(profiles), whole, content.schemas, bool(content.files), gap_rules
 
 
 def _is_emptied(merger: Merger, pair: RevisionPair, profiles: Profiles, new: Result) -> bool:
@@ -289,22 +327,37 @@ def _add_problems(
     merger: Merger,
     pair: RevisionPair,
     profiles: Profiles,
-    results: tuple[Result, Result],
+    *,
+    is_mergeable: bool,
 ) -> None:
-    """Add to `found` the merge and schema errors that the old revision did not have.
+    """Add the merge and schema errors that the old revision did not have.
 
     Existing errors are tolerated, so that an application can be repaired step by step.
     """
-    old, new = results
-    if not (problems := merger.problems(pair.new, new)):
+    if not (problems := merger.errors(pair.new, profiles)):
         return
-    known = merger.problems(pair.old, old) if pair.old.content.files else []
-    of_files = merger.problems(pair.new, merger.files_alone(pair.new, profiles))
-    for problem in (text for text in problems if text not in known):
-        texts = (
-            comparison.errors if new.error or problem in of_files else comparison.override_errors
-        )
-        texts.append(f"profile {label_of(*profiles)}: {problem}")
+    known = set(merger.errors(pair.old, profiles) if pair.old.content.files else ())
+    of_files = {problem.text for problem in merger.problems(Revision(pair.new.content), profiles)}
+    for problem in (problem for problem in problems if problem not in known):
+        fails_reads = not is_mergeable or (problem.gaps and pair.new.refuses_gaps)
+        is_error = fails_reads or problem.text in of_files
+        text = gaps.missing_text(problem) if problem.gaps else problem.text
+        texts = comparison.errors if is_error else comparison.override_errors
+        texts.append(f"profile {label_of(*profiles)}: {text}")
+
+
+def _add_refusal(
+    comparison: Comparison, merger: Merger, pair: RevisionPair, profiles: Profiles
+) -> None:
+    """Add what follows from the gaps of a set of profiles that an instance reports."""
+    known = {gap.name for gap in gaps.gaps_in(merger.problems(pair.old, profiles))}
+    problems = merger.problems(pair.new, profiles)
+    if opened := [gap for gap in gaps.gaps_in(problems) if gap.name not in known]:
+        text = f"profile {label_of(*profiles)}: {gaps.running_text(opened)}"
+        comparison.refusals.append(text)
+        comparison.errors.append(text)
+    elif not pair.old.refuses_gaps:
+        comparison.ends_served_gap = True
 
 
 def _override_warnings(profiles: Profiles, old: Configuration, new: Configuration) -> Iterator[str]:

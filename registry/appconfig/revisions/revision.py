@@ -60,6 +60,9 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
     is_strict: Annotated[bool, Since(7)] = False
     #: Likewise from level 8 on: a guarded combination of profiles is served only if it is listed.
     needs_listing: Annotated[bool, Since(8)] = False
+    #: Whether a read fails if it lacks a value that a schema requires. Only then may a release
+    #: leave such a gap (`gaps.py`).
+    refuses_gaps: Annotated[bool, Since(8)] = False
 
     @property
     def profiles(self) -> list[str]:
@@ -72,6 +75,22 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
         layers = self.content.layers
         secrets = {each.secret for each in self.overrides if each.secret}
         return sorted({each.digest for each in files} | {each.digest for each in layers} | secrets)
+
+    def read_schemas(
+        self, profiles: Sequence[str], document: Callable[[str], bytes]
+    ) -> list[Source]:
+        """Return the schemas that a program's read is checked against, to add to its sources."""
+        is_local = self.content.selects_local(profiles)
+        files = self.content.schemas if self.refuses_gaps or is_local else ()
+        return [
+            Source(
+                origin=file.path,
+                document=document(file.digest),
+                is_schema=True,
+                is_unchecked=is_local,
+            )
+            for file in files
+        ]
 
     def select(self, profiles: Sequence[str]) -> list[Layer | Override]:
         """Return the layers and overrides that apply to these profiles, the lowest first."""
@@ -96,16 +115,6 @@ class Revision(msgspec.Struct, frozen=True, omit_defaults=True):
             if isinstance(each, Layer)
             else _source_of(each)
             for each in self.select(profiles)
-        ]
-
-    def sources_of_read(
-        self, profiles: Sequence[str], document: Callable[[str], bytes]
-    ) -> list[Source]:
-        """Like `sources`, with the schemas that no release has checked for these profiles."""
-        schemas = self.content.schemas if self.content.selects_local(profiles) else ()
-        return self.sources(profiles, document) + [
-            Source(origin=file.path, document=document(file.digest), is_schema=True)
-            for file in schemas
         ]
 
 

@@ -98,10 +98,10 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
 )
 def run(call: Invocation) -> int:
     """Runs a program with the configuration of an application, in files or in variables:
-    db.pool.size becomes DB_POOL_SIZE. A release sets only the variables that -env or -env-prefix
-    allow. After each change, the program is restarted or reloaded. The exit status is the
-    program's. With -instance, it reports the release that the program runs, and takes that instance
-    out of discovery around each restart.
+    db.pool.size becomes DB_POOL_SIZE, or DB__POOL__SIZE with -env-separator=__. A release sets only
+    the variables that -env or -env-prefix allow. After each change, the program is restarted or
+    reloaded. The exit status is the program's. With -instance, it reports the release that the
+    program runs, and takes that instance out of discovery around each restart.
 
     $ registry appconfig exec web -profile=prod -env='DB_*' -register -port=8080 -- ./server
     $ registry appconfig exec web -env='DB_*' -register -service=web-worker -instance=w1 -- ./work

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from registry.appconfig.documents.sources import SEPARATOR
 from registry.cli.appconfig.files import Mode
 from registry.cli.appconfig.installer import NEW_FILES, Installer
 from registry.cli.appconfig.instance import Instance, Registration, id_registered_for
@@ -47,6 +48,12 @@ def file_mode(text: str) -> int:
 def _cache(text: str) -> str:
     if text not in ("plain", "secrets", "off"):
         raise ValueError("expected plain, secrets or off")
+    return text
+
+
+def _separator(text: str) -> str:
+    if not SEPARATOR.fullmatch(text):
+        raise ValueError("expected one to four underscores, such as __")
     return text
 
 
@@ -95,6 +102,15 @@ SHARED = (
         "format", "json, yaml, toml, properties, or env for a shell. Default: json", default="json"
     ),
     switch("flat", "Write full names instead of a tree."),
+    _text(
+        "subtree", "name", "Take only the values inside this mapping, with names relative to it."
+    ).strict(),
+    Flag(
+        "env-separator",
+        "Separates the levels in a variable's name. With __, db.max_size is DB__MAX_SIZE.",
+        _separator,
+        "",
+    ).strict(),
     _list("out", "[format=]path", "Write the merged configuration to this file"),
     _list(
         "file",
@@ -264,7 +280,8 @@ def target_of(
     starts_program: bool,
 ) -> Target:
     names = ["format", "flat", "expand"] + ([] if starts_program else ["origins", "masked"])
-    style = {name: call[name] for name in names} | {"skip-nulls": True}
+    naming = {name: call[name] for name in ("subtree", "env-separator") if call[name]}
+    style = {name: call[name] for name in names} | {"skip-nulls": True} | naming
     outputs = [_merged(each, style) for each in call["out"]] + [*map(_whole, call["file"])]
     paths = [each.path for each in outputs]
     is_sidecar = starts_program or call["follow"] or call["check"] or call["reload"]
@@ -273,6 +290,7 @@ def target_of(
     return Target(
         outputs=outputs if outputs or starts_program else [Output(style, None)],
         rules=rules,
+        naming=naming,
         expands=call["expand"],
         masks=bool(style.get("masked")),
         installer=installer_of(call, call["mode"], has_files=bool(outputs)),

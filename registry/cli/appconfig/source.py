@@ -6,7 +6,7 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from registry.client import ApiError, Client, key_path
-from registry.client_rules.release_headers import ReleaseHeaders
+from registry.client_rules.release_headers import ReleaseHeaders, ignored_text
 from registry.client_rules.reports import READ_IS_NO_REPORT
 from registry.errors import RegistryError
 
@@ -126,6 +126,8 @@ class AgentSource:
         if response.status == 422:
             raise Unusable(response.text)
         if response.status == 200:
+            if text := ignored_text(self._parts[at], response.headers):
+                raise Unusable(text)
             self._known[at] = response.headers.get("etag", ""), response.body
         if headers.warning and headers.warning not in self._warnings:
             self._warnings.add(headers.warning)

@@ -55,6 +55,8 @@ class Target:
 
     outputs: Sequence[Output]
     rules: VariableRules | None
+    #: The further parameters that select and name the variables.
+    naming: Part = field(default_factory=dict)
     expands: bool  # whether the references in variables are filled in
     installer: Installer
     masks: bool  # whether secrets are hidden
@@ -75,7 +77,8 @@ class Target:
         if any(each.expands for each in self.outputs):
             parts.append({"format": "texts", "masked": self.masks})
         if self.rules:
-            parts.append({"format": "variables", "skip-nulls": True, "expand": self.expands})
+            style = {"format": "variables", "skip-nulls": True, "expand": self.expands}
+            parts.append({**style, **self.naming})
         return parts
 
     @property

@@ -170,6 +170,13 @@ async def _continue_beside(attempt: Attempt, draft: AppDraft) -> None:
         return
     revision = updated(draft.pending_revision)
     found = await _compare(attempt, draft.app, served, revision)
+    if found.refusals and not proposal.rollback:
+        raise InvalidInput(
+            f"invalid configuration of {draft.app} together with release {edits[0].number}, "
+            f"which is being rolled out: {found.refusals[0]}"
+        )
+    if found.refusals or found.ends_served_gap:
+        revision = replace(revision, refuses_gaps=False)
     rollout = replace(
         pending,
         files_number=pending.files_number if has_files else 0,

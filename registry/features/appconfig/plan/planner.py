@@ -184,10 +184,19 @@ class Planner:
         if entries := await attempt.read(locked_out_entries, draft, new):
             self._stop(draft, "invalid", [lockout_text(new, entries)])
             return
+        if attempt.has_level_8 and not proposal.rollback:
+            draft.new = new = replace(new, refuses_gaps=bool(new.content.schemas))
         pair = await attempt.read(self._pair, draft, new)
         is_shown = await attempt.read(attempt.may_show, draft)
         room_bytes = self.room_bytes if is_shown else 0
         compared = await in_sandbox(attempt.tenant, comparison.compare, pair, room_bytes)
+        # Nothing stops a rollback, and an old gap stops no release. The instance stays served.
+        if (compared.refusals and proposal.rollback) or (
+            compared.ends_served_gap and not compared.refusals
+        ):
+            draft.new = new = replace(new, refuses_gaps=False)
+            pair = replace(pair, new=new)
+            compared = await in_sandbox(attempt.tenant, comparison.compare, pair, room_bytes)
         if is_shown:
             self._describe_values(draft, new, compared)
         attempt.plan.has_more |= not is_shown
@@ -351,7 +360,7 @@ class Planner:
         proposal = self.attempt.proposal
         self.room_bytes = compared.room_bytes
         plan.changes += compared.changes
-        plan.warn(draft.app, *compared.warnings, *compared.override_errors)
+        plan.warn(draft.app, *compared.gaps, *compared.warnings, *compared.override_errors)
         if proposal.rollback:
             plan.warn(draft.app, *compared.errors)
         has_files = proposal.upload or proposal.resumed

@@ -255,7 +255,8 @@ class Renderer:
             served = result.value
             if served.problem:
                 return Reading(result, Rendering(served.status, served.problem.encode()))
-            key: Hashable = served.digest, form.file, form.function, form.argument
+            is_checked = bool(served.schemas) and not form.is_masked
+            key: Hashable = served.digest, form.file, form.function, form.argument, is_checked
             found = self._kept.find(key) or await self._kept.find_or_make(
                 key, partial(self._masked, key, request, form, served)
             )
@@ -276,7 +277,9 @@ class Renderer:
             body = await in_background(lambda _: zlib.decompress(served.file))
             made = Rendering(200, body, f'W/"{served.digest[:32]}"', served.digest)
         else:
-            made = await self._write(key, request, form, list(served.sources))
+            # A person may look at a configuration that lacks a required value.
+            schemas = () if form.is_masked else served.schemas
+            made = await self._write(key, request, form, [*served.sources, *schemas])
         return made, _size_bytes(key, made) if made.status == 200 else None
 
     async def _revealed(

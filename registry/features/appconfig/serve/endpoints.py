@@ -1,5 +1,6 @@
 """`/v1/appconfig/APP`, the reports of instances, and `/v1/release/status/APP`."""
 
+from collections.abc import Callable
 from functools import cache, partial
 from typing import Annotated, Final
 
@@ -10,11 +11,12 @@ from msgspec.structs import replace
 from registry.acl.filtered_results import Filtered
 from registry.api_objects.base import ApiObject
 from registry.api_objects.rollouts import ReleaseReportObject, ReleaseStatusObject
-from registry.appconfig.documents.sources import MEDIA, Style
+from registry.appconfig.documents.sources import MEDIA
 from registry.appconfig.files.typos import is_parameter_typo
 from registry.appconfig.output.document import as_document
 from registry.appconfig.output.requests import FORMATS, NAMES_BYTES_MAX, requested_style
 from registry.characters import is_printable
+from registry.client_rules.release_headers import CONFIRMED_PARAMETERS
 from registry.errors import ServerTooOld
 from registry.features.appconfig.serve.agent_reads import (
     WARNING_HEADER,
@@ -68,6 +70,7 @@ RELEASE_HEADER: Final = "X-Registry-Release"
 CANARY_HEADER: Final = "X-Registry-Canary"
 DIGEST_HEADER: Final = "X-Registry-Digest"
 SECRETS_HEADER: Final = "X-Registry-Secrets"
+APPLIED_HEADER: Final = "X-Registry-Applied"
 WAITING_HEADER: Final = "X-Registry-Waiting"
 
 _FILE_MEDIA: Final = "application/octet-stream"
@@ -142,17 +145,40 @@ _SKIP_NULLS: Final = QueryFlag(
     "skip-nulls",
     "Null sets no variable, instead of an empty one. `env` omits it, and `variables` has `{}`.",
 )
+_SUBTREE: Final = Parameter(
+    "subtree",
+    "Return only the values inside this mapping, such as `db`, with names relative to it. The "
+    "status is 422 if there is no such mapping.",
+    errors=(ErrorResponse(400, "invalid subtree: …"),),
+)
+_SEPARATOR: Final = Parameter(
+    "env-separator",
+    "What stands between the levels in a variable's name. With `__`, `db.max_size` is "
+    "`DB__MAX_SIZE`.",
+    errors=(ErrorResponse(400, "env-separator must be one to four underscores"),),
+)
 _KNOWN: Final = Parameter(
     "If-None-Match",
     "Answer 304 if the configuration still has this ETag. With `index`, only a different "
     "configuration or release ends the wait.",
     location="header",
 )
-_FORM: Final = (_FORMAT, _FILE, _FLAT, _ORIGINS, _MASKED, _EXPAND, _SKIP_NULLS)
+_FORM: Final = (
+    _FORMAT,
+    _FILE,
+    _FLAT,
+    _ORIGINS,
+    _MASKED,
+    _EXPAND,
+    _SKIP_NULLS,
+    _SUBTREE,
+    _SEPARATOR,
+)
 _FORM_NAMES: Final = frozenset(each.name for each in _FORM)
 _OWN_NAMES: Final = {
     each.name for each in (_PROFILE, _INSTANCE, _NODE, _REPORT, _REPORTED)
 } | _FORM_NAMES
+_SELECTING_NAMES: Final = _PROFILE.name, _INSTANCE.name, _SUBTREE.name
 _MISSPELT: Final = ErrorResponse(400, "unknown parameter: …; did you mean …?")
 _NO_PAST: Final = ErrorResponse(
     400, "?… cannot choose a release; `registry release export` writes an earlier one"
@@ -162,6 +188,7 @@ _UNUSABLE: Final = ErrorResponse(422, "…")
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
+    APPLIED_HEADER,
 )
 _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values()), _FILE_MEDIA)
 
@@ -182,17 +209,19 @@ async def configuration(request: ApiRequest) -> ApiResponse:
 
     It is merged from the released files and the application's overrides. The status is 422 if the
     requested format cannot express the configuration, if a needed file is broken and has no earlier
-    valid version, or if a change of the requested file would not count for these profiles. The
-    header `X-Registry-Warning` names profiles that select nothing.
+    valid version, if a value that the schema requires is missing, or if a change of the requested
+    file would not count for these profiles. The header `X-Registry-Warning` names profiles that
+    select nothing. `X-Registry-Applied` confirms `subtree` and `env-separator`, which agents before
+    0.16 ignore.
     """
     # Other unknown parameters are ignored: clients add Consul's, and random ones against caches.
     for name in request.query.names:
-        meant = name.lower().removesuffix("[]").removesuffix("s")
+        meant = name.lower().removesuffix("[]").removesuffix("s").replace("_", "-")
         if meant in ("release", "commit"):
             raise _NO_PAST.error(name)
         if name not in _OWN_NAMES and meant in _OWN_NAMES:
             raise _MISSPELT.error(name, meant)
-        for each in () if name in _OWN_NAMES else (_PROFILE.name, _INSTANCE.name):
+        for each in () if name in _OWN_NAMES else _SELECTING_NAMES:
             if is_parameter_typo(name, each):
                 raise _MISSPELT.error(name, each)
     selection = _selection(request)
@@ -241,11 +270,13 @@ async def _with_reported_profiles(
 
 def _form(request: ApiRequest) -> Form:
     if _FORM_NAMES.isdisjoint(request.query.names):  # a shortcut for the most common request
-        return _document_form(Style(), False)
+        return _PLAIN_FORM
     is_masked = _MASKED.of(request)
     if not _FILE.is_in(request):
         parameters = {parameter.name: parameter.of(request) for parameter in _FORM}
-        return _document_form(requested_style(parameters), is_masked)
+        style = requested_style(parameters)
+        applied = ", ".join(name for name in CONFIRMED_PARAMETERS if parameters[name])
+        return Form(as_document, style, is_masked, respond=_responder(style.format, applied))
     file = _FILE.of(request)
     if not (0 < len(file) <= NAMES_BYTES_MAX and is_printable(file)):
         raise _BAD_FILE.error(NAMES_BYTES_MAX)
@@ -255,17 +286,21 @@ def _form(request: ApiRequest) -> Form:
 # Cached so that equal requests get the same `respond` object, which lets them share one blocking
 # read.
 @cache
-def _document_form(style: Style, is_masked: bool) -> Form:
-    respond = partial(_response, FORMATS[style.format])
-    return Form(as_document, style, is_masked, respond=respond)
+def _responder(format_name: str, applied: str) -> Callable[[Reading], ApiResponse]:
+    return partial(_response, FORMATS[format_name], applied=applied)
 
 
-def _response(media: str, reading: Reading) -> ApiResponse:
+def _response(media: str, reading: Reading, applied: str = "") -> ApiResponse:
     rendering = reading.rendering
     headers = _headers(reading)
     if rendering.status != 200:
         raise HttpError(rendering.status, rendering.body.decode(), tuple(headers))
+    if applied:
+        headers.append((APPLIED_HEADER, applied))
     return ApiResponse(200, rendering.body, media, headers, is_json=media == JSON_MEDIA)
+
+
+_PLAIN_FORM: Final = Form(respond=_responder("json", ""))
 
 
 def _file_response(reading: Reading) -> ApiResponse:

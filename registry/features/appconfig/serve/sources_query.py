@@ -114,6 +114,8 @@ class Served(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     needs_report: Annotated[bool, Since(7)] = False
     #: The answer of `ListWholeFiles`, by the names under which they are served.
     whole_files: Annotated[dict[str, File], Since(7)] = {}
+    #: The schemas whose required values a program's read must have. They count towards `digest`.
+    schemas: Annotated[tuple[Source, ...], Since(8)] = ()
 
 
 class Choice(NamedTuple):
@@ -263,12 +265,17 @@ class ReadSources(Query[Served], tag="config-sources", frozen=True, kw_only=True
         if errors := revision.content.errors_for(self.profiles):
             return Served(status=422, problem=errors[0])
         # Build the sources with digests in place of the documents, so that hashing them is cheap.
-        hashed = revision.sources_of_read(self.profiles, str.encode)
-        sources = (
-            replace(source, document=packed_object(reader, source.document.decode()))
-            for source in hashed
+        hashed = revision.sources(self.profiles, str.encode)
+        schemas = revision.read_schemas(self.profiles, str.encode)
+
+        def loaded(source: Source) -> Source:
+            return replace(source, document=packed_object(reader, source.document.decode()))
+
+        return Served(
+            sources=tuple(map(loaded, hashed)),
+            schemas=tuple(map(loaded, schemas)),
+            digest=digest_of(msgspec.msgpack.encode(hashed + schemas)),
         )
-        return Served(sources=tuple(sources), digest=digest_of(msgspec.msgpack.encode(hashed)))
 
     def _file(
         self, permissions: Permissions, reader: Reader, revision: Revision, repository: str

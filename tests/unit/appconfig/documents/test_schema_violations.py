@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from registry.appconfig.documents.configuration import merge
-from registry.appconfig.documents.schema_violations import violations
+from registry.appconfig.documents.schema_violations import mismatches
 from registry.appconfig.documents.sources import Source
 from registry.appconfig.documents.typed_values import typed_value
 from registry.errors import InvalidInput
@@ -44,15 +44,17 @@ def schema_of(rule: Any) -> bytes:
     ],
 )
 def test_violations(rule: Any, source: Source, is_valid: bool) -> None:
-    found = violations(schema_of(rule), merge([source]))
-    assert [each[:6] for each in found] == ([] if is_valid else ["at /a:"])
+    found = mismatches({"s": schema_of(rule)}, merge([source]))
+    assert [error.text[:24] for error in found] == (
+        [] if is_valid else ["does not match s: at /a:"]
+    )
     assert "hunter2" not in str(found)
 
 
 @pytest.mark.parametrize("schema", [b"", b"{", b"\xff", b'{"type": 1}', b'{"$ref": "file:///a"}'])
 def test_an_invalid_schema(schema: bytes) -> None:
-    with pytest.raises(InvalidInput):
-        violations(schema, merge([]))
+    (error,) = mismatches({"s": schema}, merge([]))
+    assert error.text.startswith("s is not a schema: ")
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,18 @@ def test_a_local_profile_is_validated_only_as_it_is_read(render):
     assert render({}, "-profile=dev").status == 0
 
 
+def test_a_local_file_supplies_a_required_secret(render, cli):
+    schema = {"required": ["host", "password"], "properties": {"password": {"writeOnly": True}}}
+    files = FILES | {"web/schema.json": json.dumps(schema), "web/local.yaml": "password: x"}
+    assert json.loads(render(files, "-profile=dev,local").out)["password"] == "x"
+    assert "lacks password," in render({}, "-profile=dev").err
+    assert "lacks password," in render({"web/local.yaml": "pool: 1"}, "-profile=dev,local").err
+    assert render({}, "-profile=dev", "-masked").status == 0
+    result = cli("release", "check", "config")
+    assert result.status == 0
+    assert "profile dev fail until you set the secret password" in result.out + result.err
+
+
 def test_other_ignored_files_are_left_out(render):
     ignored = {"web/local.conf": "", "venv/default.yaml": "[", "tmp/local.yaml": "a: 1"}
     ignored |= {"local.yml": "", "_shared/local.yaml": "log: debug"}
