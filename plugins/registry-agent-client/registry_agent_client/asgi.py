@@ -27,6 +27,7 @@ class Lifespan[T]:
         *,
         into: type[T],
         profile: str | Sequence[str] = ...,
+        subtree: str = ...,
         instance: str = ...,
         on_disk: OnDisk = ...,
         client: Callable[[], Registry] = ...,
@@ -48,6 +49,7 @@ class Lifespan[T]:
         *,
         into: type[T] | None = None,
         profile: str | Sequence[str] = (),
+        subtree: str = "",
         instance: str = "",
         on_disk: OnDisk = True,
         client: Callable[[], Registry] = Registry,
@@ -62,6 +64,7 @@ class Lifespan[T]:
         self._registers = not instance
         self._into = into
         self._profile = profile
+        self._subtree = subtree
         self._on_disk = on_disk
         self._client = client
         self._options = options
@@ -97,6 +100,7 @@ class Lifespan[T]:
                         self.service.app,
                         into=self._into,
                         profile=self._profile,
+                        subtree=self._subtree,
                         instance=self.service.id,
                         on_disk=self._on_disk,
                     )

@@ -48,6 +48,7 @@ class ConfigOptions(TypedDict, total=False):
     """The keyword arguments of `Registry.config`, without `into`."""
 
     profile: str | Sequence[str]
+    subtree: str
     instance: str
     on_disk: OnDisk
 
@@ -83,7 +84,7 @@ class Registry:
         self._expected: set[str] = set()  # ids of instances that are not registered yet
         self._followers: dict[tuple[Wanted, type[Any], OnDisk], Follower[Any]] = {}
         self._checked: set[Registration] = set()  # registrations with a `check` function
-        self._from_file: dict[type[Any], Config[Any]] = {}
+        self._from_file: dict[tuple[type[Any], str], Config[Any]] = {}
         self.kv = Keys(self._connection)
         if path := self._connection.values_file:
             logger.warning("using no agent, and registering nothing: %s=%s", VALUES_FILE, path)
@@ -196,6 +197,7 @@ class Registry:
         *,
         into: type[Any] = dict,
         profile: str | Sequence[str] = (),
+        subtree: str = "",
         instance: str = "",
         on_disk: OnDisk = True,
     ) -> Config[Any]:
@@ -205,15 +207,18 @@ class Registry:
         service with the name `app`. Raises `Refused`; and `Unavailable` or `ConfigRejected` if
         no earlier configuration is on disk. The same arguments return the same object.
 
+        With `subtree`, such as "db", the configuration is only that mapping.
+
         A configuration with secrets is saved only with `on_disk="secrets"`. False saves nothing.
         """
         if on_disk not in (True, False, "secrets"):
             raise ValueError('on_disk must be True, False or "secrets"')
         if self._connection.values_file:
-            config = self._from_file.get(into) or await config_from_file(self._connection, into)
-            return self._from_file.setdefault(into, config)
+            part = into, subtree
+            config = self._from_file.get(part) or await config_from_file(self._connection, *part)
+            return self._from_file.setdefault(part, config)
         profiles = (profile,) if isinstance(profile, str) else tuple(profile)
-        wanted = Wanted(app, profiles, instance or self._instances.get(app, ""))
+        wanted = Wanted(app, profiles, instance or self._instances.get(app, ""), subtree)
         key = wanted, into, on_disk
         async with self._turns.of(key):
             if key not in self._followers:

@@ -11,7 +11,7 @@ import httpx
 
 from . import threads
 from .changes import Changes, MemoryFeed
-from .client_rules.release_headers import ReleaseHeaders
+from .client_rules.release_headers import ReleaseHeaders, ignored_text
 from .client_rules.reports import READ_IS_NO_REPORT, REPEAT_S, is_instance_known
 from .connection import Connection, Freshness, Outage, Parameters, Watch, path_of, status_error
 from .conversion import convert, name_of, validate_type
@@ -40,6 +40,7 @@ class Wanted(NamedTuple):
     app: str
     profiles: tuple[str, ...]
     instance: str
+    subtree: str = ""
 
 
 class Status(NamedTuple):
@@ -124,7 +125,8 @@ class Source[T]:
 
     def parameters(self, instance: str) -> Parameters:
         profile = ",".join(self.wanted.profiles)
-        return {"profile": profile or None, "instance": instance or None, **READ_IS_NO_REPORT}
+        names = {"profile": profile, "instance": instance, "subtree": self.wanted.subtree}
+        return {**{name: text or None for name, text in names.items()}, **READ_IS_NO_REPORT}
 
     def watch(self, instance: str) -> Watch:
         parameters = self.parameters(instance)
@@ -141,6 +143,8 @@ class Source[T]:
             logger.warning("the configuration of %s: %s", self.wanted.app, headers.warning)
         if response.status_code == _BROKEN:
             raise ConfigRejected(str(status_error(response)))
+        if text := ignored_text({"subtree": self.wanted.subtree}, response.headers):
+            raise ConfigRejected(text)
         return Document(
             response.content,
             headers.release,
@@ -159,7 +163,8 @@ class Source[T]:
         except ConfigRejected as error:
             which = f"release {document.release}" if document.release else "the configuration"
             text = f"{which} of {self.wanted.app} {error}"
-            raise ConfigRejected(text, error.kind, error.setting) from None
+            setting = ".".join(filter(None, (self.wanted.subtree, error.setting)))
+            raise ConfigRejected(text, error.kind, setting) from None
         self.save(document)
         return value
 
@@ -202,7 +207,7 @@ def copy_identity[T](wanted: Wanted, into: type[T]) -> list[str]:
 
     It omits the instance's id, which changes when a container is replaced.
     """
-    return [",".join(wanted.profiles), name_of(into)]
+    return [",".join(wanted.profiles), name_of(into), *filter(None, [wanted.subtree])]
 
 
 async def start_following[T](

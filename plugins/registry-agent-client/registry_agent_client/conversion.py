@@ -7,6 +7,7 @@ from typing import Any, cast, override
 import msgspec
 
 from .errors import ConfigRejected
+from .settings_classes import declared_values
 
 REASON_CHARACTERS_MAX = 400
 
@@ -59,7 +60,8 @@ class _WrittenFloat(float):
 def _for_pydantic(body: bytes, model: type[Any]) -> Any:
     # Other models get plain floats, because some encoders refuse a subclass.
     has_decimal = "'type': 'decimal'" in repr(getattr(model, "__pydantic_core_schema__", ""))
-    return msgspec.json.Decoder(float_hook=_WrittenFloat if has_decimal else float).decode(body)
+    values = msgspec.json.Decoder(float_hook=_WrittenFloat if has_decimal else float).decode(body)
+    return declared_values(values, model)
 
 
 def _as_path(wanted: type[Any], value: object) -> object:

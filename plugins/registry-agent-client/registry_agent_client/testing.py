@@ -4,6 +4,8 @@ This line in pytest's configuration starts one agent for all tests, before anyth
 
     addopts = -p registry_agent_client.testing --registry-config=config
 
+`--registry-secret=shop:db.password=test` supplies a value that the schema requires and git lacks.
+
 With this line in `conftest.py` instead, each test that uses `local_registry` gets a new agent:
 
     pytest_plugins = ["registry_agent_client.testing"]
@@ -18,7 +20,8 @@ import subprocess
 import sysconfig
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from argparse import ArgumentTypeError, Namespace
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -48,6 +51,9 @@ _CONNECTION_VARIABLES = (
 
 _HAS_SHARED_AGENT = pytest.StashKey[bool]()
 
+#: The application, the name and the value of a `--registry-secret`.
+_Secret = tuple[str, str, str]
+
 
 class LocalRegistry(SyncRegistry):
     """The client of a test agent, which can also change the configuration."""
@@ -67,14 +73,18 @@ class LocalRegistry(SyncRegistry):
         found = self._portal.call(self._connection.request, "GET", path, accept=[404, 422])
         if found.status_code == 404:
             self._release(Repository=app, Files={f"{app}/default.json": "{}"})
-        overrides = [
-            {"Application": app, "Name": name, "Value": json.dumps(value), "Type": "json"}
-            for name, value in values.items()
-        ]
+        overrides = [_override(app, name, value) for name, value in values.items()]
         self._release(Set=overrides, Force=True)
         self._changed.update((app, name) for name in values)
         for follower in list(followers):
             follower.validate_accepted(self._connection, app)
+
+    def _set_secrets(self, secrets: Sequence[_Secret]) -> None:
+        """Set them as plain overrides, so that `set_config` can replace them."""
+        try:
+            self._release(Set=[_override(*secret) for secret in secrets])
+        except Refused as error:
+            pytest.fail(f"cannot set --registry-secret: {error}", pytrace=False)
 
     def _release(self, **body: object) -> None:
         body |= {"Now": True, "Message": "Test"}
@@ -97,7 +107,7 @@ class LocalRegistry(SyncRegistry):
                 await pause(next(attempts), 0.02)
 
     @contextmanager
-    def _restoring(self) -> Iterator[None]:
+    def _restoring(self, secrets: Sequence[_Secret]) -> Iterator[None]:
         """Undo `set_config` and the changes of keys after the block. Held locks stay."""
         before = {each.key: each for each in self.kv.list() if not each.session}
         yield
@@ -108,8 +118,31 @@ class LocalRegistry(SyncRegistry):
                 self.kv.delete(entry.key)
         for entry in before.values():
             self.kv.put(entry.key, entry.value, flags=entry.flags)
-        if unset := [{"Application": app, "Name": name} for app, name in self._changed]:
-            self._release(Unset=unset)
+        if self._changed:
+            replaced = [secret for secret in secrets if secret[:2] in self._changed]
+            added = self._changed.difference(secret[:2] for secret in secrets)
+            self._release(
+                Set=[_override(*secret) for secret in replaced],
+                Unset=[{"Application": app, "Name": name} for app, name in added],
+            )
+
+
+def _override(app: str, name: str, value: object) -> dict[str, str]:
+    return {"Application": app, "Name": name, "Value": json.dumps(value), "Type": "json"}
+
+
+def _secret(text: str) -> _Secret:
+    target, _, value = text.partition("=")
+    app, _, name = target.partition(":")
+    if not (app and name and value):
+        raise ArgumentTypeError("expected APP:NAME=VALUE, such as shop:db.password=test")
+    return app, name, value
+
+
+def _secrets_of(options: Namespace) -> list[_Secret]:
+    """The last value of a name wins, so that the command line overrides `addopts`."""
+    given: list[_Secret] = getattr(options, "registry_secret", [])
+    return list({secret[:2]: secret for secret in given}.values())
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -117,6 +150,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--registry-config",
         metavar="DIRECTORY",
         help="release this directory, relative to the rootdir, to the registry's test agent",
+    )
+    parser.addoption(
+        "--registry-secret",
+        metavar="APP:NAME=VALUE",
+        type=_secret,
+        action="append",
+        default=[],
+        help="set this string for all profiles, after --registry-config; may be repeated",
     )
 
 
@@ -129,7 +170,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _prepare(directory, stack.enter_context(pytest.MonkeyPatch.context()))
     try:
         stack.enter_context(_agent(directory))
-        _release_files(early_config.rootpath, early_config.known_args_namespace.registry_config)
+        _configure(early_config.rootpath, early_config.known_args_namespace)
     except pytest.fail.Exception as error:
         raise pytest.UsageError(error.msg) from None
     stack.callback(_close_clients, os.environ["REGISTRY_HTTP_ADDR"])
@@ -144,7 +185,7 @@ def local_registry(
 ) -> Iterator[LocalRegistry]:
     """A client of the test agent, which the application's clients use too."""
     if _HAS_SHARED_AGENT in pytestconfig.stash:
-        with LocalRegistry() as registry, registry._restoring():
+        with LocalRegistry() as registry, registry._restoring(_secrets_of(pytestconfig.option)):
             yield registry
         return
     if any(each._has_default_address for each in open_clients):
@@ -156,7 +197,7 @@ def local_registry(
     directory = tmp_path_factory.mktemp("registry")
     _prepare(directory, monkeypatch)
     with _agent(directory):
-        _release_files(pytestconfig.rootpath, pytestconfig.getoption("registry_config", None))
+        _configure(pytestconfig.rootpath, pytestconfig.option)
         registry = LocalRegistry()
         yield registry
         _close_clients(registry._connection.address)
@@ -169,13 +210,17 @@ def _close_clients(address: str) -> None:
             client.close()
 
 
-def _release_files(root: Path, directory: str | None) -> None:
-    if directory:
+def _configure(root: Path, options: Namespace) -> None:
+    """Give a new agent the files and the secrets that the options name."""
+    if directory := getattr(options, "registry_config", None):
         command = [_program(), "release", "apply", str(root / directory), "-now", "-m", "Test"]
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
         if done.returncode:
             output = (done.stdout + done.stderr).strip()
             pytest.fail(f"cannot release --registry-config={directory}: {output}", pytrace=False)
+    if secrets := _secrets_of(options):
+        with LocalRegistry() as registry:
+            registry._set_secrets(secrets)
 
 
 def _prepare(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
