@@ -6,13 +6,15 @@ from pathlib import Path
 
 import pytest
 
+from support.platforms.client_packages import need
 from tools.docs.manual import DOCS
 from tools.docs.terminal import FOLLOWED, SHELLS, Step, copy_demo, follow, steps
 from tools.releases.requirements import REPOSITORY
 
 README = REPOSITORY / "README.md"
 PAGES = [page for page, test in FOLLOWED.items() if REPOSITORY / test == Path(__file__)]
-PAGES.remove("tutorial.md")  # it has a test of its own
+PAGES.remove("tutorial.md")  # these two have tests of their own
+PAGES.remove("develop.md")
 
 #: The commands that the README names outside its blocks, with what it says of them.
 IN_SENTENCES = """
@@ -37,6 +39,15 @@ $ curl localhost:8500/v1/agent/checks
 @pytest.mark.parametrize("page", PAGES)
 def test_a_reader_can_follow(page: str, tmp_path: Path) -> None:
     follow(DOCS / page, tmp_path)
+
+
+@pytest.mark.slow
+def test_a_reader_can_develop_with_each_framework(tmp_path: Path) -> None:
+    pytest.importorskip("django", reason="the extra `test-all` is not installed")
+    for program in "git", "node":
+        need(program)
+    (tmp_path / ".gitconfig").write_text("[user]\nname = Reader\nemail = reader@example.com\n")
+    follow(DOCS / "develop.md", tmp_path)
 
 
 @pytest.mark.slow

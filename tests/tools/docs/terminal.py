@@ -55,6 +55,7 @@ FOLLOWED = {
             "keys.md",
             "templates.md",
             "differences.md",
+            "develop.md",
             "config-server.md",
             "rollouts.md",
             "connect.md",

@@ -42,7 +42,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedThread]:
         files = {
             "web/default.yaml": VALUES,
             "web/broken.yaml": "typo: a${db.pasword}b\nspring: ${HOME:/}",
-            "web/nested.yaml": "db: {pool_size: 7, limit: null}",
+            "web/nested.yaml": "db: {pool: {max_size: 7}, limit: null}",
             "web/huge.json": json.dumps(
                 {"a": "x" * 50_000} | {f"b{n}": "${a}" * 50 for n in range(8)}
             ),
@@ -155,12 +155,28 @@ def test_a_name_that_no_value_fills_is_named(run: Run) -> None:
 
 
 def test_the_manuals_nested_model_reads_the_variables(run: Run) -> None:
-    pytest.importorskip("pydantic_settings", minversion="2.8")
+    pytest.importorskip("pydantic_settings")
     page = (Path(registry.__file__).parent / "docs" / "python.md").read_text()
     (code,) = re.findall(r"(?s)# nested_settings.py\n(.*?)```", page)
     (options,) = re.findall(r"exec shop (.*) python nested_settings.py", page)
     words = "-profile=nested", *shlex.split(options), sys.executable, "-c", code
-    assert run("exec", *words)[:2] == (0, "host='db1' pool_size=7 limit=None\n")
+    assert run("exec", *words)[:2] == (0, "host='db1' pool=Pool(max_size=7) limit=None\n")
+
+
+def test_a_subtree_in_variables_and_in_a_file(run: Run) -> None:
+    words = "-profile=nested", "-subtree=db", "-env-separator=__", "-env-prefix=APP_", "-out=db"
+    status, out, _ = run("exec", *words, "-once", "-pristine", "--", "/usr/bin/env")
+    variables = {"APP_HOST=db1", "APP_PORTS=[5432]", "APP_POOL__MAX_SIZE=7"}
+    assert (status, set(out.splitlines())) == (0, variables | {f"APP_PASSWORD={PASSWORD}"})
+    assert json.loads(Path("db").read_text())["pool"] == {"max_size": 7}
+
+
+def test_an_agent_that_ignores_the_subtree_is_noticed(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.features.appconfig.serve.endpoints.CONFIRMED_PARAMETERS", ())
+    status, out, err = run("render", "-subtree=db")
+    assert (status, out, "too old for the option subtree" in err) == (1, "", True)
 
 
 def test_a_replaced_file_keeps_its_owner_and_group(run: Run) -> None:
