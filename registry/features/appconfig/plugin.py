@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from registry.agent.facade import AgentFacade
     from registry.agent.telemetry.state_counts import StateGauge
     from registry.agent.watches.status import Results
+    from registry.calls.base import CallHandlers
     from registry.plugin_api import Configurations, Releases
     from registry.server.leader import Task
     from registry.storage.store import Reader
@@ -81,12 +82,15 @@ def registry_server(server: ServerParts) -> ServerExtension:
     sender = ChunkSender(server.state.propose)
     tasks: list[Task] = []
     checks = []
+    calls: CallHandlers = {}
     if root := server.settings.release_dir:
         from registry.agent.self_checks.declaration import agent_check
         from registry.features.appconfig.plan.directory_task import ServedDirectory
+        from registry.features.appconfig.serve.directory_start import AwaitDirectoryCall
 
         directory = ServedDirectory(server, sender, root)
         tasks.append(directory.run)
+        calls = {AwaitDirectoryCall: directory.await_start}
         checks.append(agent_check(name="release-dir", run=directory.findings, where="leader"))
     return ServerExtension(
         guards=[reserved_keys.guard(server.state)],
@@ -98,6 +102,7 @@ def registry_server(server: ServerParts) -> ServerExtension:
             *tasks,
         ],
         self_checks=checks,
+        calls=calls,
     )
 
 

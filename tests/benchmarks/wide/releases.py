@@ -119,5 +119,5 @@ WORLDS = [
     World("overrides", "overrides", 20, _fill_overrides, _CHANGES),
     World("profiles", "profiles", 20, _fill_profiles, _CHANGES),
     World("applications", "applications", 100, _fill_applications, [*_CHANGES, _LIST, _CHECK]),
-    World("release_dir", "applications", 1000, _fill_release_dir, [_EDIT], _with_release_dir),
+    World("release_dir", "applications", 100, _fill_release_dir, [_EDIT], _with_release_dir),
 ]

@@ -8,7 +8,7 @@ files are the user's own, so that thread needs no sandbox.
 import asyncio
 import logging
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -27,6 +27,7 @@ from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.leader_step import prepare_release
 from registry.features.appconfig.plan.log_entry import ChunkSender
 from registry.features.appconfig.proposal import Plan, Proposal
+from registry.features.appconfig.serve.directory_start import WAIT_S_MAX, AwaitDirectoryCall
 from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease
 from registry.runtime.watched_directory import WatchedDirectory
 from registry.server.extensions import ServerParts
@@ -60,6 +61,11 @@ class ServedDirectory:
         self._errors: list[str] = []
         self._stop_errors: list[str] = []
         self._remarks: list[str] = []
+        self._has_started = asyncio.Event()
+
+    async def await_start(self, _: AwaitDirectoryCall) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._has_started.wait(), WAIT_S_MAX)
 
     async def findings(self, _: object) -> list[Finding]:
         return [
@@ -121,6 +127,7 @@ class ServedDirectory:
             if self._errors and not errors:
                 logger.info("the directory has no more errors: path=%s", self._root)
             self._errors = errors
+            self._has_started.set()
 
     async def _release(self, version: _Version) -> list[str]:
         """Release what has changed, and return all errors that the directory has now."""

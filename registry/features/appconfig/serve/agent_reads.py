@@ -22,6 +22,7 @@ from registry.appconfig.documents.sources import Source, Style
 from registry.appconfig.output.document import Written, as_document
 from registry.errors import InvalidInput, Unavailable
 from registry.features.appconfig.rollout.storage import place_hash
+from registry.features.appconfig.serve.directory_start import DirectoryStart
 from registry.features.appconfig.serve.instance_lookup import is_loopback
 from registry.features.appconfig.serve.report_outbox import Outbox, known_node
 from registry.features.appconfig.serve.sources_query import ReadSources, Selection, Served
@@ -56,6 +57,10 @@ _READINGS_MAX: Final = 3
 _NOT_APPROVED: Final = (
     "{app} needs approval for its changes, but not for the profiles {profiles} together: list "
     '"{profiles}" under `approval` in registry.yaml, or name the instance that reads'
+)
+_NOT_IN_DIRECTORY: Final = (
+    "there is no configuration for %s: this agent's -release-dir has no valid files for it. "
+    "`registry status` lists the errors"
 )
 
 
@@ -137,6 +142,8 @@ async def read_configuration(
     if request.subjects is not None:
         prefixes = [*selection.prefixes, *([folder_of(selection.app)] if form.file else ())]
         request.declare(each for prefix in prefixes for each in of_key(prefix, is_prefix=True))
+    if agent.config.release_dir:
+        await agent.part(DirectoryStart).wait(request.caller)
     wait = CoalescedRead(request, options, form)
     query, reading = await renderer.current(request, selection, form, options.min_index)
     while not (wait.is_over or is_news(reading)):
@@ -156,6 +163,8 @@ async def read_configuration(
     if reading.result.value.needs_report and not (selection.instance or form.is_masked):
         text = _NOT_APPROVED.format(app=selection.app, profiles=",".join(selection.profiles))
         return Reading(reading.result, Rendering(422, text.encode()))
+    if agent.config.release_dir and reading.rendering.status == 404 and not form.file:
+        return Reading(reading.result, Rendering(404, (_NOT_IN_DIRECTORY % selection.app).encode()))
     return reading
 
 

@@ -1,6 +1,7 @@
 """`agent -dev -release-dir`, and what else a `-dev` agent on loopback spares its user."""
 
 import shutil
+import threading
 
 import pytest
 
@@ -9,6 +10,8 @@ from registry.config.final_config import HostFacts, finalize
 from registry.config.values import AgentConfig
 from registry.errors import ConfigError
 from registry.features.appconfig.plan import planner
+from registry.features.appconfig.serve.directory_start import DirectoryStart
+from registry.runtime.watched_directory import WatchedDirectory
 from support.access.guarded import guarded_agent
 from support.inputs.release_api import APPLY, apply, read, setting
 from support.inputs.working_copies import write_files
@@ -29,7 +32,6 @@ def serving(root, files=FILES):
 
 
 async def until_served(agent, app, values):
-    await agent.until("release/applications", bool)
     await agent.until(f"appconfig/{app}", lambda served: served == values)
 
 
@@ -38,6 +40,16 @@ async def until_errors(agent, count):
         return [finding["Text"] for finding in findings if finding["Check"] == "release-dir"]
 
     return errors(await agent.until("operator/findings", lambda all: len(errors(all)) == count))
+
+
+async def test_the_first_read_waits_for_the_directory(tmp_path, monkeypatch):
+    is_asked = threading.Event()
+    scan, wait = WatchedDirectory.scan, DirectoryStart.wait
+    monkeypatch.setattr(WatchedDirectory, "scan", lambda self: is_asked.wait(10) and scan(self))
+    monkeypatch.setattr(DirectoryStart, "wait", lambda *given: is_asked.set() or wait(*given))
+    async with serving(tmp_path) as agent:
+        assert await read(agent, "web") == {"pool": 5}
+        assert "-release-dir has no valid files" in (await agent.send("GET appconfig/mail")).text
 
 
 async def test_edits_are_served_without_rollout_or_approval(tmp_path):
@@ -63,6 +75,16 @@ async def test_a_broken_edit_is_shown_and_the_values_stay(tmp_path, caplog, path
         assert f"an edit is not served: {error.partition('served: ')[2]}" in caplog.text
         assert await read(agent, "web") == {"pool": 5}
         write_files(tmp_path, {path: "", "web/default.yaml": "pool: 7"})
+        await until_served(agent, "web", {"pool": 7})
+        await until_errors(agent, 0)
+
+
+@pytest.mark.parametrize("text", ["[", "password: x"], ids=["broken", "invalid"])
+async def test_an_error_at_the_start_can_be_corrected(tmp_path, text):
+    async with serving(tmp_path, FILES | {"web/default.yaml": text}) as agent:
+        assert await read(agent, "jobs") == {"n": 1}
+        await until_errors(agent, 1)
+        write_files(tmp_path, {"web/default.yaml": "pool: 7"})
         await until_served(agent, "web", {"pool": 7})
         await until_errors(agent, 0)
 
