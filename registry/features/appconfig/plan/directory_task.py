@@ -61,6 +61,7 @@ class ServedDirectory:
         self._errors: list[str] = []
         self._stop_errors: list[str] = []
         self._remarks: list[str] = []
+        self._changed: list[str] = []  # the files of the last release
         self._has_started = asyncio.Event()
 
     async def await_start(self, _: AwaitDirectoryCall) -> None:
@@ -179,8 +180,11 @@ class ServedDirectory:
                 raise Conflict(result.reason)
 
     def _log(self, directory: Directory, plan: Plan) -> None:
-        if changed := [file.path for file in plan.files if file.action]:
+        changed = [file.path for file in plan.files if file.action]
+        # If this agent's log is one of the whole files, a line for each change would never end.
+        if changed and (changed != self._changed or changed[0] in directory.tree.parsed):
             logger.info("read the directory: changed=%s", first_few(changed, _NAMES_MAX))
+        self._changed = changed
         remarks = [local_files_text(directory), *plan.warnings]
         for remark in remarks:
             if remark and remark not in self._remarks:

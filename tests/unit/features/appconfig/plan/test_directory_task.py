@@ -100,6 +100,18 @@ async def test_a_local_profile_is_validated_as_it_is_read(tmp_path):
         assert await agent.status("GET appconfig/web?profile=prod,local") == 422
 
 
+async def test_a_growing_log_in_the_directory_is_not_logged_again(tmp_path, caplog):
+    caplog.set_level("INFO", "registry.server")
+    async with serving(tmp_path) as agent:
+        await until_served(agent, "jobs", {"n": 1})
+        for lines in "[1]", "[1, 2]", "[1, 2, 3]":
+            write_files(tmp_path, {"jobs/.new": lines})
+            (tmp_path / "jobs/.new").replace(tmp_path / "jobs/agent.log")
+            path = "appconfig/jobs?file=agent.log"
+            await agent.until(path, lambda served, lines=lines: str(served) == lines)
+    assert caplog.text.count("changed=jobs/agent.log") == 1
+
+
 async def test_springs_layout_serves_edits_to_any_name(tmp_path):
     async with serving(tmp_path, {"application.yml": "a: 1"}) as agent:
         await agent.until("release/list", bool)
