@@ -17,7 +17,7 @@ from registry.features.appconfig.rollout.fleet import reported_profiles
 from registry.features.appconfig.store.ownership import named_in
 from registry.features.appconfig.tables.objects import get_revision, get_tree
 from registry.features.appconfig.tables.permissions import may_list
-from registry.features.appconfig.tables.reports import REPORTS, reporter_at
+from registry.features.appconfig.tables.reports import has_reports, reporter_at
 from registry.features.appconfig.tables.repositories import REPOSITORIES, head_of
 from registry.features.appconfig.tables.served_releases import SERVED_RELEASES
 from registry.spelling import closest_name, did_you_mean
@@ -74,7 +74,7 @@ def unknown_profile_error(
 
 def _has_instance(app: str, reader: Reader) -> bool:
     """Whether an instance reports the application, or has its name and reports no other."""
-    return any(REPORTS.scan(reader, app)) or any(
+    return has_reports(reader, app) or any(
         service.name == app and not reporter_at(reader, service.node, service.id).applications
         for service in instances_of(reader, app)
     )
