@@ -74,8 +74,8 @@ def registry_state() -> list[ModuleType]:
 @server_hook
 def registry_server(server: ServerParts) -> ServerExtension:
     from registry.features.appconfig.plan.leader_step import steps
-    from registry.features.appconfig.plan.log_entry import ChunkSender
     from registry.features.appconfig.plan.queue_task import run_queues
+    from registry.features.appconfig.plan.release_splitter import ChunkSender
     from registry.features.appconfig.rollout.leader_task import run_rollouts
     from registry.features.appconfig.serve import reserved_keys
 

@@ -25,7 +25,7 @@ from registry.appconfig.working_copy import WorkingCopy, local_files_text
 from registry.errors import FilesError, InvalidInput
 from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.leader_step import prepare_release
-from registry.features.appconfig.plan.log_entry import ChunkSender
+from registry.features.appconfig.plan.release_splitter import ChunkSender
 from registry.features.appconfig.proposal import Plan, Proposal
 from registry.features.appconfig.serve.directory_start import WAIT_S_MAX, AwaitDirectoryCall
 from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease

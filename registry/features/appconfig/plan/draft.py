@@ -25,7 +25,7 @@ from registry.appconfig.revisions.revision import (
 )
 from registry.appconfig.validation import validate_part_count, validate_revision_size
 from registry.errors import InvalidInput
-from registry.features.appconfig.plan.log_entry import Packed, packed
+from registry.features.appconfig.plan.release_splitter import Packed, packed
 from registry.features.appconfig.proposal import Drift
 from registry.features.appconfig.rollout.lifecycle import Continuation
 from registry.features.appconfig.rollout.queue import queued_rollouts

@@ -24,8 +24,8 @@ from registry.features.appconfig.plan.commit_notices import without_repeated_sto
 from registry.features.appconfig.plan.draft import AppDraft
 from registry.features.appconfig.plan.draft_overrides import draft_assignments
 from registry.features.appconfig.plan.holds import draft_resumption, resumption_refusal
-from registry.features.appconfig.plan.log_entry import ChunkSender
 from registry.features.appconfig.plan.planner import Planner
+from registry.features.appconfig.plan.release_splitter import ChunkSender
 from registry.features.appconfig.proposal import Proposal
 from registry.features.appconfig.rollout.fleet import attesting_nodes
 from registry.features.appconfig.store.apply_release import MOVED, PREPARE, ApplyRelease, Outcome

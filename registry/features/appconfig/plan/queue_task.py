@@ -16,8 +16,8 @@ from registry.api_objects.rollouts import State
 from registry.errors import InvalidInput, OverLimit
 from registry.features.appconfig.plan.attempt import Attempt
 from registry.features.appconfig.plan.draft import AppDraft
-from registry.features.appconfig.plan.log_entry import ChunkSender, Packed
 from registry.features.appconfig.plan.planner import KeptBack, Planner
+from registry.features.appconfig.plan.release_splitter import ChunkSender, Packed
 from registry.features.appconfig.proposal import Proposal
 from registry.features.appconfig.rollout import storage
 from registry.features.appconfig.rollout.fleet import attesting_nodes

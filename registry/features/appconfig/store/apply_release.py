@@ -140,7 +140,7 @@ class Prepared(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: bytes of `objects`, so each later level needs a field like this.
     objects_level: Annotated[int, Since(7)] = 0
     #: If not empty, the digest of the stored chunks that have the `BULK_FIELDS`. See
-    #: `plan/log_entry.py`.
+    #: `plan/release_splitter.py`.
     chunks: Annotated[str, Since(7)] = msgspec.field(default="", name="pieces")
     has_objects_of_level_8: Annotated[bool, Since(8)] = False  # see `objects_level`
 

@@ -1,4 +1,4 @@
-"""Holds the parts of a release that is too large for one entry of the log (`plan/log_entry.py`).
+"""Stores the chunks into which `plan/release_splitter.py` has split a large release.
 
     config-pieces  number -> Chunk
 

@@ -18,7 +18,7 @@ from registry.appconfig.files.tree_builder import build_tree
 from registry.appconfig.revisions.comparison import Merger, RevisionPair, compare, readers_with
 from registry.appconfig.revisions.needless_overrides import without_contained
 from registry.appconfig.revisions.revision import Override, Revision
-from registry.features.appconfig.plan import leader_step, log_entry
+from registry.features.appconfig.plan import leader_step, release_splitter
 from registry.features.appconfig.store import application_queries as listing
 from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease, Prepared
 from registry.features.appconfig.store.chunks import CHUNKS, StoreChunk, has_chunks
@@ -142,8 +142,8 @@ async def test_the_parsed_form_of_files_does_not_count_as_new_content(vault) -> 
 
 @pytest.fixture
 def small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_entry, "_PREPARED_BYTES_MAX", 20_000)
-    monkeypatch.setattr(log_entry, "_CHUNK_BYTES", 4000)
+    monkeypatch.setattr(release_splitter, "_PREPARED_BYTES_MAX", 20_000)
+    monkeypatch.setattr(release_splitter, "_CHUNK_BYTES", 4000)
 
 
 @pytest.mark.parametrize(("level", "status"), [(6, 400), (7, 200)])
@@ -173,7 +173,7 @@ async def test_large_releases_at_the_same_time_do_not_replace_their_chunks(
 
 def test_chunks_have_no_effect_but_on_their_own_release(small_entries) -> None:
     whole = Prepared(objects={"unused": Stored(noise(0, 30_000).encode())})
-    prepared, chunks = log_entry.packed(whole, 7, {})
+    prepared, chunks = release_splitter.packed(whole, 7, {})
     commands = [StoreChunk(number=at, data=each) for at, each in enumerate(chunks)]
     replica = Replica()
     replica.apply_all([RaiseLevel(to=7), *commands, StoreChunk(number=15, data=b"of another")])
@@ -196,16 +196,18 @@ def has_chunk(dump: Iterable[bytes]) -> bool:
 
 async def test_a_snapshot_between_two_chunks_has_none(small_entries, monkeypatch) -> None:
     archives = []
-    store = log_entry.ChunkSender._store
+    store = release_splitter.ChunkSender._store
 
-    async def store_and_save(sender: log_entry.ChunkSender, number: int, data: bytes) -> None:
+    async def store_and_save(
+        sender: release_splitter.ChunkSender, number: int, data: bytes
+    ) -> None:
         if number == 1:
             archives.extend(
                 [(await agent.send(f"GET snapshot{q}")).content for q in ("", "?stale")]
             )
         await store(sender, number, data)
 
-    monkeypatch.setattr(log_entry.ChunkSender, "_store", store_and_save)
+    monkeypatch.setattr(release_splitter.ChunkSender, "_store", store_and_save)
     async with guarded_agent() as agent:
         await agent.ok("PUT kv/kept", body="1")
         await agent.ok(APPLY, body={"Files": {"a/default.yaml": f"a: {noise(0, 30_000)}"}})
@@ -235,9 +237,9 @@ async def test_the_leader_deletes_the_chunks_of_a_failed_release(of_former_leade
         if not command.data:
             deleted.set()
 
-    sender = log_entry.ChunkSender(propose)
+    sender = release_splitter.ChunkSender(propose)
     with suppress(OSError):
-        async with (log_entry.ChunkSender(propose) if of_former_leader else sender).sent(
+        async with (release_splitter.ChunkSender(propose) if of_former_leader else sender).sent(
             [b"a", b"b"]
         ):
             raise OSError
