@@ -7,7 +7,7 @@ from typing import Any, Protocol, override
 
 import httpx
 
-from .connection import Watch
+from .connection import Connection, Watch
 from .errors import Unavailable
 from .tasks import Latest
 
@@ -33,10 +33,11 @@ class Changes[T](AsyncGenerator[T]):
     """Yields the present state, and then the state after each change, through any outage.
 
     A slow reader skips to the newest state. Unlike a plain generator, it can be used again after
-    an error or a cancellation, such as a timeout around `anext`.
+    an error or a cancellation, such as a timeout around `anext`. It ends when the client closes.
     """
 
-    def __init__(self, feed: Feed[T]) -> None:
+    def __init__(self, connection: Connection, feed: Feed[T]) -> None:
+        self._connection = connection
         self._feed = feed
         self._has_begun = False
         self._is_closed = False
@@ -48,11 +49,12 @@ class Changes[T](AsyncGenerator[T]):
 
     @override
     async def asend(self, value: None) -> T:
-        if self._is_closed:
-            raise StopAsyncIteration
-        state = await (self._feed.changed() if self._has_begun else self._feed.present())
-        self._has_begun = True
-        return state
+        if not (self._is_closed or self._connection.is_closed):
+            async with self._connection.until_closed():
+                state = await (self._feed.changed() if self._has_begun else self._feed.present())
+                self._has_begun = True
+                return state
+        raise StopAsyncIteration
 
     @override
     async def athrow(self, *error: Any) -> T:

@@ -97,7 +97,7 @@ class Config[T]:
         """Yield `value` now and after each change. A slow reader skips to the newest one."""
         self._connection.validate_process()
         # Compare by identity, because equal values may differ, as 1 and True do.
-        return Changes(MemoryFeed(self._latest, lambda: self.error, operator.is_))
+        return Changes(self._connection, MemoryFeed(self._latest, lambda: self.error, operator.is_))
 
     async def _latest(self) -> Latest[T]:
         self._connection.validate_process()

@@ -3,7 +3,8 @@
 import asyncio
 import itertools
 import os
-from collections.abc import Container, Mapping
+from collections.abc import AsyncIterator, Container, Mapping
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -74,6 +75,7 @@ class Connection:
             limits=httpx.Limits(max_connections=None, max_keepalive_connections=None),
         )
         self._requests = asyncio.Semaphore(REQUESTS_MAX)
+        self._waits: set[asyncio.Timeout] = set()  # the blocks of `until_closed`
 
     @property
     def is_inherited(self) -> bool:
@@ -100,7 +102,24 @@ class Connection:
 
     async def close(self) -> None:
         self.is_closed = True
+        while self._waits:
+            self._waits.pop().reschedule(0)
         await self._transport.aclose()
+
+    @asynccontextmanager
+    async def until_closed(self) -> AsyncIterator[None]:
+        """Cancel the block when the client closes, and go on after it."""
+        waits = self._waits  # a fork replaces the set
+        try:
+            async with asyncio.timeout(None) as wait:
+                waits.add(wait)
+                try:
+                    yield
+                finally:
+                    waits.discard(wait)
+        except TimeoutError:
+            if not wait.expired():
+                raise
 
     async def send(
         self,

@@ -146,7 +146,7 @@ class Catalog:
         """Return an iterator. While it exists, the service stays followed. Any thread may call."""
         feed = MemoryFeed(partial(self.instances, query), partial(self.error, query), operator.eq)
         self._readers[feed] = query
-        return Changes(feed)
+        return Changes(self._connection, feed)
 
     def error(self, query: Query) -> str:
         followed = self._followed.get(query)

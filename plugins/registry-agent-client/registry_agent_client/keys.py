@@ -105,6 +105,6 @@ class Keys:
         """Yield the result of `get` now and after each change; with `recurse`, that of `list`."""
         if recurse:
             watch = Watch(self._connection, _prefix_path(key), _RECURSE, accept=[404])
-            return Changes(WatchFeed(watch, entries_of))
+            return Changes(self._connection, WatchFeed(watch, entries_of))
         watch = Watch(self._connection, path_of(KV, key), {}, accept=[404])
-        return Changes(WatchFeed(watch, entry_of))
+        return Changes(self._connection, WatchFeed(watch, entry_of))

@@ -61,7 +61,7 @@ async def read_holder(connection: Connection, name: str) -> Holder | None:
 
 def holder_changes(connection: Connection, name: str) -> Changes[Holder | None]:
     watch = Watch(connection, _path_of(name), _CONSISTENT, accept=[404])
-    return Changes(WatchFeed(watch, _holder_of))
+    return Changes(connection, WatchFeed(watch, _holder_of))
 
 
 def _path_of(name: str) -> str:

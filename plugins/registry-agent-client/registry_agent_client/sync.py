@@ -41,7 +41,7 @@ class SyncChanges[T](Generator[T]):
     @override
     def send(self, value: None) -> T:
         if not self._is_closed:
-            with suppress(Closed):
+            with suppress(Closed, StopAsyncIteration):
                 return self._portal.call(self._changes.asend, value)
         raise StopIteration
 

@@ -124,6 +124,23 @@ def test_synchronous_code_follows_until_the_client_closes(subject, agent, name):
     assert changes.error == "the client is closed"
 
 
+async def test_closing_the_client_ends_a_waiting_loop(subject, agent, name, caplog):
+    subject.write(agent, name, 1)
+    async with (
+        asyncio.timeout(20),
+        asyncio.TaskGroup() as group,
+        Registry(agent.settings.address) as registry,
+    ):
+        config = await registry.config(name) if subject.write is release else None
+        changes, unused = (subject.follow(registry, name, config) for _ in range(2))
+        assert subject.number(await anext(changes)) == 1
+        waiting = group.create_task(anext(changes, "ended"))
+        await registry.kv.get(name)  # meanwhile the task begins to wait
+    assert waiting.result() == "ended"
+    assert [state async for state in unused] == []
+    assert "retrying" not in caplog.text
+
+
 @pytest.mark.slow
 async def test_each_iterator_survives_a_restart_of_its_agent(tmp_path):
     with AgentCluster(tmp_path, servers=1, clients=1) as cluster:
