@@ -12,6 +12,11 @@ from registry.errors import PermissionDenied, RegistryError
 #: After this many requests for single services in one round, one request fetches all of them.
 _SINGLE_SERVICES_MAX: Final = 20
 _RESPONSE_S: Final = 60
+#: The warnings for a first result that is empty, as it is for a misspelled name.
+_NOTHING_YET: Final = {
+    "service": "no service with this name is registered yet",
+    "prefix": "no key has this prefix yet",
+}
 
 
 class QueryFailed(RegistryError):
@@ -26,6 +31,7 @@ class Cache:
         self._warn = warn
         self._results: dict[Query, Any] = {}
         self._warned: set[Query] = set()
+        self._had_result: set[Query] = set()
         # These two count for one round.
         self._single_services = 0
         self._all_services: dict[str, Any] | None = None
@@ -40,6 +46,10 @@ class Cache:
             except msgspec.DecodeError as error:
                 reason = "the response has no result; is this the address of an agent?"
                 raise QueryFailed(f"{query}: {reason}") from error
+            is_first_and_empty = query not in self._had_result and not self._results[query]
+            if is_first_and_empty and query.kind in _NOTHING_YET:
+                self._warn(f"{query}: {_NOTHING_YET[query.kind]}")
+            self._had_result.add(query)
         return self._results[query]
 
     def refresh(self, outdated: Collection[Query]) -> set[Query]:
@@ -61,6 +71,7 @@ class Cache:
         for query in self._results.keys() - queries:
             del self._results[query]
         self._warned.intersection_update(queries)
+        self._had_result.intersection_update(queries)
 
     def _of_all_services(self, query: Query) -> Any:
         """Return a service's instances from the list of all, or None if it must be asked for."""

@@ -66,6 +66,11 @@ def _destinations(call: Invocation) -> list[tuple[Path, Path | None]]:
         path = None if call["dry-run"] else output_path(name)
         if not source or not (path or call["dry-run"]):
             raise UsageError(f"Give a template and its file as TEMPLATE:FILE, not {argument!r}")
+        if path and ":" in path.name and not path.exists():  # consul-template's third part
+            raise UsageError(
+                f"{argument!r} has a second colon. Give a command with -reload, "
+                f"or create the file {name!r} first"
+            )
         pairs.append((Path(source), path))
     written = [path.resolve() for _, path in pairs if path]
     if len(set(written) - {source.resolve() for source, _ in pairs}) < len(written):

@@ -20,7 +20,9 @@ from jinja2 import (
 from jinja2.compiler import CodeGenerator, Frame
 from jinja2.runtime import Context, LoopContext
 from jinja2.sandbox import SandboxedEnvironment
+from jinja2.utils import missing
 
+from registry.cli.template.tag_lines import TagLines
 from registry.cli.template.untrusted_text import printed, tracked
 from registry.errors import InvalidText, file_error
 from registry.values.text.file_text import file_text
@@ -38,6 +40,23 @@ class _CodeGenerator(CodeGenerator):
             self.visit(operand, frame)
             self.write(", ")
         self.write(")")
+
+
+class _Undefined(StrictUndefined):
+    """Describes a missing attribute in the template's terms, where Jinja names Python's classes."""
+
+    __slots__ = ()
+
+    def __init__(
+        self, hint: str | None = None, obj: Any = missing, name: str | None = None, **named: Any
+    ) -> None:
+        lack = f"has no attribute {name!r}"
+        if hint is None and isinstance(obj, msgspec.Struct):
+            kind = type(obj).__name__.lower()
+            hint = f"this {kind} {lack}; it has {', '.join(obj.__struct_fields__)}"
+        elif hint is None and isinstance(obj, dict):
+            hint = f"this mapping {lack}; if it is optional, use the filter default"
+        super().__init__(hint, obj, name, **named)
 
 
 class _Loader(BaseLoader):
@@ -79,12 +98,10 @@ class Sandbox(SandboxedEnvironment):
     def __init__(self, directory: Path) -> None:
         super().__init__(
             loader=_Loader(directory),
-            undefined=StrictUndefined,
+            undefined=_Undefined,
             finalize=self._output,
-            trim_blocks=True,
-            lstrip_blocks=True,
             keep_trailing_newline=True,
-            extensions=("jinja2.ext.do", "jinja2.ext.loopcontrols"),
+            extensions=("jinja2.ext.do", "jinja2.ext.loopcontrols", TagLines),
         )
         #: The untrusted texts that were printed with replaced characters.
         self.replaced: set[str] = set()

@@ -2,7 +2,7 @@
 
 import traceback
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from jinja2 import StrictUndefined, TemplateSyntaxError
 
@@ -11,6 +11,8 @@ from registry.cli.template.jinja_sandbox import Sandbox
 from registry.cli.template.queries import Instance, Node, Query, Service, configuration
 from registry.errors import RegistryError
 from registry.values.catalog import CRITICAL, PASSING, fold
+
+_SYNTAX: Final = """the syntax is Jinja's, as in {% for web in service("web") %}{{ web.port }}"""
 
 
 class TemplateFailed(RegistryError):
@@ -53,7 +55,10 @@ class TemplateFile:
         for frame, line in traceback.walk_tb(error.__traceback__):
             if "__jinja_exception__" in frame.f_globals:
                 place = f"{frame.f_code.co_filename}:{line}"
-        reason = error.message if isinstance(error, TemplateSyntaxError) else str(error)
+        if isinstance(error, TemplateSyntaxError):
+            reason = f"{error.message} ({_SYNTAX})"
+        else:  # Python names the class in an error about a function's arguments
+            reason = str(error).removeprefix(f"{type(self).__name__}.")
         return TemplateFailed(f"{place}: {reason or type(error).__name__}")
 
     def _ask(self, query: Query) -> Any:

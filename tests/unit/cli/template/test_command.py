@@ -157,8 +157,15 @@ def test_only_the_owner_reads_a_file_with_configuration(render, cli, source, fla
         ("{% for k, v in {}.typo | items %}{% endfor %}", (), "has no attribute 'typo'"),
         ("\n{{ config('nosuch').a }}", (), 't.j2:2: config("nosuch"): '),
         ("{{ {}.items }}", (), 'write ["items"] for a value'),
+        ("{% if 1 %} \n{# a #}\n\n{%- endif %}\n{{ no }}", (), "t.j2:5: 'no' is undefined"),
+        ("\n\n{{ a ? b }}", (), "t.j2:3: unexpected char"),
         ("\n{% for %}", (), "t.j2:2: Expected an expression"),
         ("{% include '../other' %}", (), "t.j2:1: ../other is not below"),
+        ('{{ range service "a" }}{{ .Port }}{{ end }}', (), "the syntax is Jinja's, as in"),
+        ("{{ nodes()[0].Name }}", (), "has no attribute 'Name'; it has name, address, meta"),
+        ("{{ nodes() | join(attribute='ip') }}", (), "t.j2:1: this node has no attribute 'ip'"),
+        ("{{ nodes()[0].meta.rack }}", (), "'rack'; if it is optional, use the filter default"),
+        ("{{ service('a', tags='b') }}", (), "t.j2:1: service() got an unexpected"),
         ("{{ 1 / 0 }}", (), "t.j2:1: division by zero"),
         (b"caf\xe9", (), "t.j2: "),
         ("new", ("-check=grep -q old {}/out",), "the check command failed"),
@@ -184,10 +191,33 @@ def test_a_404_that_is_not_about_the_key_keeps_the_file(render, client, call):
     assert "is this the address of an agent?" in done.err
 
 
-@pytest.mark.parametrize("words", [["t.j2"], ["t.j2:t.j2"], ["t.j2:a", "t.j2:./a"], ["no.j2:a"]])
+@pytest.mark.parametrize(
+    "words",
+    [["t.j2"], ["t.j2:t.j2"], ["t.j2:a", "t.j2:./a"], ["no.j2:a"], ["t.j2:a:nginx -s reload"]],
+)
 def test_wrong_arguments_write_nothing(render, words):
     assert render("{{ 1 }}", "-once", *words).status == 1
     assert [path.read_text() for path in Path().iterdir()] == ["{{ 1 }}"]
+
+
+def test_a_file_that_exists_may_have_a_colon_in_its_name(render):
+    Path("shop:80").touch()
+    assert render("new", "-once", "t.j2:shop:80").status == 0
+    assert text_of("shop:80") == "new"
+
+
+def test_a_name_that_never_had_data_gets_a_warning_and_a_scale_to_zero_does_not(client):
+    register_node(client, "z1", "10.0.0.1", "zero")
+    warnings = []
+    cache = Cache(client, warnings.append)
+    queries = [Query("service", "zero"), Query("service", "zreo"), Query("prefix", "zreo/")]
+    assert [len(cache.get(query)) for query in queries] == [1, 0, 0]
+    client.put("/v1/catalog/deregister", json_body={"Node": "z1"})
+    assert cache.refresh(queries) == {queries[0]}
+    assert warnings == [
+        'service("zreo"): no service with this name is registered yet',
+        'prefix("zreo/"): no key has this prefix yet',
+    ]
 
 
 def test_hidden_data_never_looks_empty_and_empty_data_is_no_failure(render, client):
@@ -207,7 +237,7 @@ def test_hidden_data_never_looks_empty_and_empty_data_is_no_failure(render, clie
         assert count(call) == (1, "", 1), call
     assert count("prefix('hidden/')") == (1, "", 1)
     for call in ("service('none')", "key('mine/a')", "prefix('mine/')"):
-        assert count(call) == (0, "00", 0), call
+        assert count(call)[:2] == (0, "00"), call
     assert count("service('mixed')") == (0, "11", 1)
 
 

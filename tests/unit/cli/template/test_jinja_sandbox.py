@@ -77,6 +77,25 @@ def test_conditions_and_explicit_filters_get_the_exact_text(tmp_path, source, ou
     assert rendered(tmp_path, source) == (output, set())
 
 
+@pytest.mark.parametrize(
+    ("source", "output"),
+    [
+        ("a\n  {% if true %}\n  b\n  {% endif %}\nc\n", "a\n  b\nc\n"),
+        ("{% if true %} \t\r\nb\r\n  {% endif %} ", "b\n"),
+        (" {% if\n true %} {# why #}\nb\n{# a\nnote #}\n\n{% endif %}\n", "b\n\n"),
+        ("server a{% if true %} backup{% endif %}\nserver b\n", "server a backup\nserver b\n"),
+        ("a {# note #}\nb", "a \nb"),
+        ("a:\n  {% if true %}b: 1{% endif %}\n", "a:\n  b: 1\n"),
+        ("{% for n in [1, 2] %}{{ n }}{% endfor %}\nb", "12\nb"),
+        ("a\n{%- for n in [1, 2] %}\n {{ n }}\n{%- endfor %}\nb", "a\n 1\n 2\nb"),
+        ("{% if true -%}\n\n{% if true %}\na{% endif %}{% endif %}", "a"),
+        ("{% raw %}\n {% if %}\n{% endraw %}\nb", " {% if %}\nb"),
+    ],
+)
+def test_only_a_line_with_nothing_but_tags_leaves_no_line(tmp_path, source, output):
+    assert rendered(tmp_path, source)[0] == output
+
+
 def test_ordinary_text_is_printed_as_it_is(tmp_path):
     text = "[fe80::1]:80/café@a=b_c-d.e"
     assert rendered(tmp_path, "{{ text }}", text) == (text, set())
