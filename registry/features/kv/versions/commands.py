@@ -348,7 +348,8 @@ class _Writer:
             tx.put(LIVE + key, None if new.is_deletion else b"")
         head.is_deleted = new.is_deletion
         head.moments.append(moment)
-        for _ in range(min(len(head.moments) - status.limits.versions_max, _DROPPED_PER_WRITE)):
+        surplus = len(head.moments) - max(status.limits.versions_max, 1)
+        for _ in range(min(surplus, _DROPPED_PER_WRITE)):
             self._drop_oldest(tx, key, head)
         return head
 

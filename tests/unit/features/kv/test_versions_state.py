@@ -259,6 +259,14 @@ def test_a_purge_goes_in_pieces_and_keeps_the_current_values() -> None:
     assert values(replica, b"config/0") == [b"new", b""]
 
 
+def test_no_limit_drops_the_current_version() -> None:
+    replica = newest_replica()
+    replica.apply(SetVersioning(limits=Limits(versions_max=0)))
+    replica.apply_all([KvSet(key=KEY, value=b"1"), KvSet(key=KEY, value=b"2")])
+    assert replica.apply(PurgeVersions(key=KEY)).count == 0
+    assert values(replica) == [b"2"]
+
+
 def test_beyond_the_size_the_oldest_versions_go_first_whatever_their_key() -> None:
     replica = newest_replica()
     replica.apply(SetVersioning(limits=Limits(bytes_max=5000)))
