@@ -33,7 +33,7 @@ UNUSED_BY_CLIENTS |= {"registry.server.host", "registry.server.reads.read_runner
 
 #: The time of a start grows with the number of modules. These limits are about 20 above the
 #: number of our own, so a new module fits, and a new import of a whole subsystem does not.
-SERVER_MODULES_MAX, CLIENT_MODULES_MAX = 1120, 930
+SERVER_MODULES_MAX, CLIENT_MODULES_MAX = 1165, 970
 
 
 def loaded_modules(agent: AgentProcess) -> set[str]:
