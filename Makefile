@@ -17,6 +17,8 @@ JOBS ?= 4
 FOR =
 # What `make test` does with the long tests: skip, run, or record (run them, and measure their list).
 LONG = $(if $(FOR),run,skip)
+# Which slow tests of the edges `make test-slow` and `make test-alone` run: all, or stories.
+EDGES = all
 PYTEST_ARGS ?= $(if $(FOR),--for '$(FOR)',-n $(JOBS) --dist loadfile --no-loadscope-reorder)
 SCALE ?= 1
 DOCS_PORT ?= 8000
@@ -114,10 +116,10 @@ else
 endif
 
 test-slow: $(VENV)/.test-all
-	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone" --ignore tests/simulation
+	$(BIN)/python -m pytest $(PYTEST_ARGS) -m "slow and not alone" --edges=$(EDGES) --ignore tests/simulation
 
 test-alone: $(VENV)/.test-all
-	$(BIN)/python -m pytest -m alone --ignore tests/simulation
+	$(BIN)/python -m pytest -m alone --edges=$(EDGES) --ignore tests/simulation
 
 # The tests that run alone mostly wait. Simulations have a virtual clock, so they can take whatever
 # is left of the cores. Their output comes in one piece.

@@ -51,6 +51,7 @@ pytest_plugins = [
     "support.fixtures.simulated",
     "support.fixtures.task_failures",
     "support.forking.popen",
+    "support.runs.edges",
     "support.runs.file_times",
     "support.plugins.installed_plugins",
     "support.runs.long_tests",

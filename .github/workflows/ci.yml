@@ -5,12 +5,14 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -38,6 +40,25 @@ jobs:
         with:
           node-version: 26
       - run: make ${{ matrix.target }} PYTHON=python
+
+  all:
+    name: every test, with all edges
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 150
+    # The script installs Debian's packages, and tests make network namespaces and mounts.
+    container:
+      image: debian:bookworm
+      options: --privileged --init
+    steps:
+      - run: apt-get update && apt-get install --yes ca-certificates curl git make python3 bzip2
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The tests of upgrades build former releases.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global --add safe.directory "$PWD" && bash .ci/run all
 
   vault:
     name: the tests with a real Vault

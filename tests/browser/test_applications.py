@@ -133,6 +133,7 @@ def test_a_value_is_edited_in_its_row_and_is_drift_until_it_is_dropped(
     assert pool_of(admin, "cart") == 11
 
 
+@pytest.mark.essential
 def test_a_rollout_shows_its_steps_and_why_it_failed(
     page: Page, admin: Client, inspect: Callable[[str], None]
 ) -> None:

@@ -224,6 +224,7 @@ def test_whole_files_and_long_names_can_be_read(page, agent, take_picture):
     take_picture(page, "whole-files")
 
 
+@pytest.mark.essential
 def test_a_whole_file_is_listed_only_for_its_readers(guarded):
     admin = client_of(guarded)
     files = {

@@ -54,6 +54,7 @@ def save(page):
     press(page.get_by_role("dialog"), "Save")
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("seed", range(2))
 def test_export_import_copy_and_move_keep_every_byte_and_flag(page, client, seed):
     """Names and values repeat, so the last move lands on keys that are themselves moving."""
@@ -83,6 +84,7 @@ def test_export_import_copy_and_move_keep_every_byte_and_flag(page, client, seed
     assert stored(client, second) == tree
 
 
+@pytest.mark.essential
 def test_a_key_that_cannot_move_up_is_not_overwritten_by_the_next(page, client):
     before = {"port": (b"0", 0), "app/port": (b"1", 0), "app/app/port": (b"2", 0)}
     for name, (value, _) in before.items():
@@ -170,6 +172,7 @@ def test_pasted_lines_get_the_line_ends_of_the_value(page, client, own, pasted):
     assert client.kv_get("own/lines") == f"a{own}b{own}c{own}".encode()
 
 
+@pytest.mark.essential
 def test_a_merge_keeps_the_flags_that_somebody_else_has_set(page, client):
     client.kv_put("merge/a", b"first", flags=1)
     page.goto("kv/merge/a?edit=1")
@@ -181,6 +184,7 @@ def test_a_merge_keeps_the_flags_that_somebody_else_has_set(page, client):
     assert stored(client, "merge/") == {"a": (b"mine", 2)}
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize(("action", "result"), [("Replace", b"file"), ("Delete", None)])
 def test_a_change_of_the_key_is_shown_before_it_is_destroyed(page, client, action, result):
     client.kv_put("seen/key", b"first")
@@ -197,6 +201,7 @@ def test_a_change_of_the_key_is_shown_before_it_is_destroyed(page, client, actio
     assert client.kv_get("seen/key") == result
 
 
+@pytest.mark.essential
 def test_a_key_that_was_added_is_shown_before_its_folder_is_deleted(page, client):
     client.kv_put("gone/a", b"1")
     dialog = begin(page, "gone/", "Delete")

@@ -18,6 +18,8 @@ from registry.testing.process import AgentProcess, wait_until
 from support.agents.services import register
 from support.inputs.hostile_names import HOSTILE_NAMES
 
+pytestmark = pytest.mark.essential
+
 MARKUP = "<img src=x onerror=alert(1)>"
 
 #: For fields in which a slash is allowed.

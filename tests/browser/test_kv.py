@@ -20,6 +20,7 @@ def editor(page: Page) -> Locator:
     return page.get_by_role("textbox", name="Value")
 
 
+@pytest.mark.essential
 def test_a_change_is_reviewed_and_then_saved(page: Page, client: Client) -> None:
     client.kv_put("own/port", b"8080\n", flags=7)
     page.goto("kv/own/port")
@@ -36,6 +37,7 @@ def test_a_change_is_reviewed_and_then_saved(page: Page, client: Client) -> None
     assert entry["Flags"] == 7
 
 
+@pytest.mark.essential
 def test_a_conflicting_change_is_shown_before_it_is_overwritten(page: Page, client: Client) -> None:
     client.kv_put("own/shared", b"first")
     page.goto("kv/own/shared?edit=1")
@@ -114,6 +116,7 @@ def test_changes_by_others_are_marked(page: Page, client: Client) -> None:
     expect(page.locator(".cm-news")).to_have_text("three")
 
 
+@pytest.mark.essential
 def test_a_folder_is_renamed_with_everything_in_it(page: Page, client: Client) -> None:
     keys = [f"{part}/{number:03}" for part in ("a", "b/c") for number in range(70)]
     for key in keys:
@@ -130,6 +133,7 @@ def test_a_folder_is_renamed_with_everything_in_it(page: Page, client: Client) -
     assert client.kv_get("renamed/b/c/042") == b"b/c/042"
 
 
+@pytest.mark.essential
 def test_a_copy_asks_before_it_overwrites(page: Page, client: Client) -> None:
     client.kv_put("from/a", b"new")
     client.kv_put("from/b", b"new")
@@ -192,6 +196,7 @@ def test_a_phone_shows_one_pane_at_a_time(open_window: Callable[..., Page], clie
     expect(page.get_by_role("tree")).to_be_hidden()
 
 
+@pytest.mark.essential
 def test_a_locked_key_stays_when_its_folder_moves(page: Page, client: Client) -> None:
     session = client.put("/v1/session/create", json_body={"Name": "busy"}).json()["ID"]
     client.put("/v1/kv/jobs/leader", {"acquire": session}, body=b"worker")

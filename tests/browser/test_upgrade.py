@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import Page, expect
 
 from registry.features.console.files import BUILT
@@ -29,6 +30,7 @@ def next_version(built: Path, target: Path) -> None:
 GONE = "/assets/"
 
 
+@pytest.mark.essential
 def test_a_page_opens_after_an_upgrade(
     open_window: Callable[..., Page], problems: list[str], tmp_path: Path
 ) -> None:

@@ -108,6 +108,7 @@ def wait_for_result(agent: Client, number: int) -> str:
     return state()
 
 
+@pytest.mark.essential
 def test_a_worker_without_a_port_is_a_canary(agent: Client, start: Start) -> None:
     start(*WORKER, "--", "sh", "-c", NOTES)
     wait_for_instance(agent, Release=1, Health="passing")
@@ -410,6 +411,7 @@ ACL = {
 }
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("agent", [{"acl": ACL}], indirect=True, ids=["acl"])
 def test_the_manuals_token_restarts_without_a_warning(
     agent: Client, start: Start, caplog: pytest.LogCaptureFixture

@@ -49,6 +49,7 @@ def assert_passed(program: Path, agent: AgentProcess, names: set[str], **environ
     assert said.count("\n--- PASS") == len(names) > 0, said
 
 
+@pytest.mark.essential
 def test_calls_of_the_go_client(agent: AgentProcess, go_calls: Path) -> None:
     assert_passed(go_calls, agent, names_of(go_calls, agent))
 
@@ -90,6 +91,7 @@ def test_calls_through_a_client_agent(tmp_path: Path, go_calls: Path) -> None:
             assert_passed(go_calls, client, names_of(go_calls, client) - OF_A_LONE_SERVER)
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("calls", ["go_calls", "latest_go_calls"])
 def test_acl_calls(tmp_path: Path, request: pytest.FixtureRequest, calls: str) -> None:
     program = request.getfixturevalue(calls)

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 CALLS = Path(__file__).parent / "node" / "calls.cjs"
 
 
+@pytest.mark.essential
 def test_calls_of_the_npm_package(agent: AgentProcess, npm_packages: Path) -> None:
     ended = subprocess.run(
         ["node", "--test", "--test-reporter=tap", str(CALLS)],

@@ -19,7 +19,7 @@ from support.access.guarded import GuardedThread
 from support.access.oidc_provider import SECRET, running_provider
 from support.leaks.cluster import guarded_cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 REDIRECT = "http://localhost:8550/oidc/callback"
 START = "POST /v1/acl/oidc/auth-url"

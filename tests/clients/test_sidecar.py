@@ -82,6 +82,7 @@ def wait_for_report(agent: Client, **expected: object) -> None:
     )
 
 
+@pytest.mark.essential
 @pytest.mark.skipif(not NGINX, reason="needs nginx")
 def test_nginx_reloads_under_render(agent: Client, tmp_path: Path) -> None:
     def serve(directive: str) -> None:

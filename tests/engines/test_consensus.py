@@ -52,6 +52,7 @@ async def all_apply(cluster: LocalCluster) -> None:
     await until(lambda: all(each.driver.applied_index >= index for each in cluster.alive))
 
 
+@pytest.mark.essential
 @steady_leader
 async def test_only_the_leader_proposes_and_confirms_reads(cluster: LocalCluster) -> None:
     leader = await cluster.leader()
@@ -101,6 +102,7 @@ async def test_the_largest_release_is_one_entry(cluster: LocalCluster) -> None:
         assert values_of(ReadSources(app="web").run(member.server.machine.reader)[1]) == values
 
 
+@pytest.mark.essential
 async def test_reads_see_the_last_write_across_leaders(cluster: LocalCluster) -> None:
     async def assert_all_read(value: bytes) -> None:
         for mode in ("default", "consistent"):
@@ -115,6 +117,7 @@ async def test_reads_see_the_last_write_across_leaders(cluster: LocalCluster) ->
     await assert_all_read(b"last")
 
 
+@pytest.mark.essential
 async def test_a_paused_leader_is_fenced(cluster: LocalCluster) -> None:
     """After its pause, the old leader acts before any message tells it of the new one."""
     old = await cluster.leader()

@@ -45,7 +45,7 @@ SHORT_LOG = {
     "raft_snapshot_interval": "500ms",
 }
 
-pytestmark = pytest.mark.timeout(300 + KEYS // 200)
+pytestmark = [pytest.mark.timeout(300 + KEYS // 200), pytest.mark.essential]
 
 
 def admin(agent: AgentProcess, token: str = MANAGEMENT) -> Client:

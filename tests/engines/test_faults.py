@@ -51,7 +51,11 @@ FOLLOWER_PAUSE_S = 2.5
 #: The leader waits 4 s for its engine, and an agent holds a request for 7 s without a leader.
 REFUSAL_S_MAX = 15
 
-pytestmark = [pytest.mark.timeout(120 + 30 * ROUNDS), pytest.mark.fresh_interpreter]
+pytestmark = [
+    pytest.mark.timeout(120 + 30 * ROUNDS),
+    pytest.mark.fresh_interpreter,
+    pytest.mark.essential,
+]
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from support.loads.history_load import wait_for_equal_state
 from support.log_engines.chosen_engine import skip_without
 from support.log_engines.engines import running_engine
 
-pytestmark = pytest.mark.fresh_interpreter
+pytestmark = [pytest.mark.fresh_interpreter, pytest.mark.essential]
 
 CONFIG = {"performance": {"raft_multiplier": 1, "rpc_hold_timeout": "60s"}}
 KEYS = [f"lost/{number:02}" for number in range(20)]

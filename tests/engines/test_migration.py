@@ -55,6 +55,7 @@ async def migrate(cluster: AgentCluster, load: HistoryLoad, agent: AgentProcess,
         await asyncio.wait_for(asyncio.gather(*queries), 30)  # they would sleep for 5 min
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("multiplier", [DEFAULT_MULTIPLIER, *([1] if IS_LONG else [])])
 async def test_clients_see_only_a_short_pause(tmp_path: Path, multiplier: int) -> None:
     arguments = shared_engine("postgres").arguments + shared_engine("etcd").arguments

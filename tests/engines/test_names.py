@@ -12,7 +12,7 @@ from support.log_engines.engines import RunningEngine
 
 CONFIG = {"performance": {"raft_multiplier": 1}}
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.timeout(180), pytest.mark.essential]
 
 
 @pytest.fixture(params=["postgres", "etcd"])

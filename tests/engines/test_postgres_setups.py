@@ -64,6 +64,7 @@ async def test_servers_share_two_backends_of_a_transaction_pooler(
             assert "login attempt" in pooler.log_file.read_text()
 
 
+@pytest.mark.essential
 def test_restarted_servers_do_not_return_to_the_former_primary(
     engine: RunningEngine, tmp_path: Path
 ) -> None:

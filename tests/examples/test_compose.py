@@ -78,6 +78,7 @@ def containers(tmp_path: Path) -> Iterator[Containers]:
         made.down()
 
 
+@pytest.mark.essential
 def test_a_reader_can_follow_the_page(containers: Containers, tmp_path: Path) -> None:
     def dns_lists_the_servers() -> bool:
         question = "dig +short @10.83.0.4 -p 8600 consul.service.consul"

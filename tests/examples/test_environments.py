@@ -193,6 +193,7 @@ def test_a_commit_gets_only_as_far_as_it_works(tmp_path: Path) -> None:
         wait_for_message("production: ", fatal[:8], "Ada", canary)
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
 def test_a_repeated_job_moves_production_only_to_the_newest_files(tmp_path: Path) -> None:

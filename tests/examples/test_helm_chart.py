@@ -219,6 +219,7 @@ def test_nonsense_is_refused_by_name(release: Release, setting: str, named: str)
         release.helm("template", "--set=secrets.generateOffline=true", f"--set={setting}")
 
 
+@pytest.mark.essential
 def test_secrets_survive_upgrades_and_a_new_installation(release: Release) -> None:
     clients = documented("clients")
     notes = release.helm("install", values=clients)
@@ -257,6 +258,7 @@ def test_secrets_survive_upgrades_and_a_new_installation(release: Release) -> No
         release.helm("upgrade")
 
 
+@pytest.mark.essential
 def test_a_rollback_does_not_bring_a_replaced_token_back(release: Release) -> None:
     release.helm("install")
     path = path_of("v1", release.namespace, "secrets/registry-secrets")
@@ -297,6 +299,7 @@ def protections(release: Release, values: str, mounted: dict[str, str]) -> list[
     return found
 
 
+@pytest.mark.essential
 def test_values_turn_protections_off_explicitly(release: Release) -> None:
     secured = protections(release, "acl.enabled=true", {})
     assert [len(each.turned_on()) for each in secured] == [5, 5]
@@ -497,6 +500,7 @@ def form_a_cluster_and_lose_it(chart: Installed) -> None:
     chart.wait_for_address(client, "web.service.consul", "192.0.2.7")
 
 
+@pytest.mark.essential
 async def test_with_volumes_and_a_client(release: Release) -> None:
     await install_and_run(form_a_cluster_and_lose_it, release, documented("clients"))
 

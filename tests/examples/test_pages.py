@@ -50,6 +50,7 @@ def test_a_reader_can_develop_with_each_framework(tmp_path: Path) -> None:
     follow(DOCS / "develop.md", tmp_path)
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_a_reader_can_follow_the_tutorial_and_causes_each_warning(tmp_path: Path) -> None:
     (tmp_path / "examples").symlink_to(REPOSITORY / "examples")  # the reader begins in a clone

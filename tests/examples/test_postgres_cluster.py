@@ -20,6 +20,8 @@ sys.path.append(str(PLUGINS / "registry-postgres"))
 
 from registry_postgres import testing
 
+pytestmark = pytest.mark.essential
+
 CLUSTER = str(REPOSITORY / "examples" / "postgres" / "cluster.py")
 
 

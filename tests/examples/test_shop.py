@@ -233,6 +233,7 @@ def assert_story(entries: list[Any], verdict: str, kills: bool) -> None:
 with_and_without_a_kill = pytest.mark.parametrize("kills", [False, True], ids=["calm", "killed"])
 
 
+@pytest.mark.essential
 @with_and_without_a_kill
 def test_a_bad_release_rolls_itself_back(shop: Shop, cluster: AgentCluster, kills: bool) -> None:
     before = shop.record()

@@ -12,7 +12,7 @@ from registry.testing.process import AgentProcess, wait_until
 from support.agents.services import register
 from support.from_consul.consul import ConsulAgent, consul_version, the_consul
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 
 def consul_for(agent: AgentProcess, servers: int = 3) -> ConsulAgent:

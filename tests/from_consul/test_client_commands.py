@@ -103,6 +103,7 @@ def _common(value: Any, other: Any) -> Any:
     return value or None
 
 
+@pytest.mark.essential
 def test_objects_of_access_control(agents: Agents) -> None:
     client, _ = agents
     site = canaries.new_site(Random(1), "a-")
@@ -137,6 +138,7 @@ def test_objects_of_access_control(agents: Agents) -> None:
         assert status(client, MASTER_TOKEN, "GET", path) in (missing, 404)
 
 
+@pytest.mark.essential
 def test_the_client_guards_its_endpoints_as_the_rules_say(agents: Agents) -> None:
     client, server = agents
 
@@ -177,6 +179,7 @@ def test_the_client_guards_its_endpoints_as_the_rules_say(agents: Agents) -> Non
     assert not may_register({"SecretID": "anonymous"}, "a")
 
 
+@pytest.mark.essential
 def test_legacy_tokens(agents: Agents) -> None:
     if consul_version() >= (1, 11):
         pytest.skip("this Consul has no legacy tokens")

@@ -91,6 +91,7 @@ def files_of(consul: ConsulAgent) -> dict[Path, tuple[int, bytes]]:
     }
 
 
+@pytest.mark.essential
 @pytest.mark.usefixtures("consul_installed")
 def test_forward_back_and_forward_again(
     server: AgentProcess, consul: ConsulAgent, security: FleetSecurity

@@ -18,7 +18,7 @@ from support.from_consul.ways import InPlace
 from support.loads.fleet_load import FleetLoad, HeldLock, eventually
 from support.runs.campaign import assert_in_time
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(600), pytest.mark.essential]
 
 PAUSE_S_MAX = 15
 

@@ -23,7 +23,7 @@ from support.from_consul.consul import (
 )
 from support.from_consul.consul_fleet import BRIDGE_FLAG
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 Successor = Callable[..., AgentProcess]
 

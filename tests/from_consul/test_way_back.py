@@ -108,6 +108,7 @@ def make_history(agent: AgentProcess) -> Callable[[], None]:
     return check
 
 
+@pytest.mark.essential
 def test_a_server_goes_back_in_place_although_each_step_is_killed(site: SamePorts) -> None:
     consul = site.consul("ours", {})
     ours = site.start(site.security.server())

@@ -23,7 +23,7 @@ from support.from_consul.consul import MASTER_TOKEN, ConsulAgent, consul_version
 from support.from_consul.varied_state import ACL, LISTS, put, saved_for, varied_agent
 from support.inputs.random_commands import RandomCommands
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 
 @pytest.fixture(scope="module")

@@ -36,6 +36,7 @@ def shows_the_gauge(agent: AgentProcess) -> bool:
     return any(gauge["Name"].endswith(".last_success_timestamp_s") for gauge in gauges)
 
 
+@pytest.mark.essential
 def test_the_schedule_survives_changes_of_leader_and_restarts(tmp_path: Path) -> None:
     directory = tmp_path / "shared"
 

@@ -35,6 +35,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         yield
 
 
+@pytest.mark.essential
 def test_three_servers_form_a_cluster_through_aws(tmp_path: Path) -> None:
     # As in a cloud, the servers differ in their addresses and have the same ports.
     ports = dict(zip(PORT_NAMES, free_ports(len(PORT_NAMES)), strict=True))

@@ -3,12 +3,16 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from registry import hooks
 from registry.testing.process import wait_until
 from registry.testing.pytest_plugin import StartAgent
 from support.plugins.packages import PLUGINS
 from tools.docs.manual import DOCS
 from tools.docs.terminal import section
+
+pytestmark = pytest.mark.essential
 
 
 def test_the_guide_and_the_reference_list_every_hook_in_one_order() -> None:

@@ -99,6 +99,7 @@ def registry_http_routes():
 """
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize(
     "setup",
     [
@@ -149,6 +150,7 @@ print("patched", file=seen)
 """
 
 
+@pytest.mark.essential
 def test_a_tracer_of_starlette_or_uvicorn_sees_no_request(tmp_path):
     (tmp_path / "patching.py").write_text(PATCHING_PLUGIN)
     with AgentProcess(tmp_path, arguments=("-dev", "-plugin-dir=patching.py")) as agent:

@@ -98,6 +98,7 @@ def test_a_plugins_logging_setup_prints_each_line_once(tmp_path, setup):
     assert sum("of a library" in each for each in lines) == (0 if setup == "handler" else 2)
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("setup", ["basic", "dictionary"])
 @pytest.mark.parametrize("scheme", ["http", "json"], ids=["httpx", "apprise"])
 def test_a_plugins_logging_setup_does_not_reveal_the_url_of_notify(

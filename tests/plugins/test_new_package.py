@@ -63,6 +63,7 @@ def site(tmp_path: Path) -> SitePackages:
     return site
 
 
+@pytest.mark.essential
 def test_a_new_package_extends_the_registry(
     site: SitePackages, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -21,6 +21,8 @@ from registry_vault.settings import FollowedPath, Settings
 from registry.hooks import DiscoveryFailed
 from support.access.authorities import FileAuthority
 
+pytestmark = pytest.mark.essential
+
 PATH = FollowedPath(path="web", application="web", token="t")
 
 

@@ -60,6 +60,7 @@ def test_the_service_of_the_readme_is_short() -> None:
     assert len([line for line in lines if re.search(r"web|registry", line)]) <= 6
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_a_fastapi_service_registers_discovers_follows_and_locks(
     examples: Path, master: Client

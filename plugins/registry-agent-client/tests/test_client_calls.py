@@ -390,6 +390,7 @@ async def test_renewals_move_the_deadline(
         await until(lambda: is_held_at(80))
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 async def test_a_holder_without_answers_stops_before_the_next_one_starts(
     registry: Registry, agent: Client, cable: Cable, name: str

@@ -197,6 +197,7 @@ async def test_resuming_at_any_index_and_a_restore(scene: Scene) -> None:
     assert views[0].index > before
 
 
+@pytest.mark.essential
 async def test_a_current_list_is_reset_only_if_the_token_may_see_less(scene: Scene) -> None:
     """From a reset to the end of its snapshot, a client answers with an empty list."""
     server = scene.server
@@ -212,6 +213,7 @@ async def test_a_current_list_is_reset_only_if_the_token_may_see_less(scene: Sce
     assert "a/web" not in await kept.next()
 
 
+@pytest.mark.essential
 async def test_the_token_decides(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     server = scene.server
     await server.register("b", "web")

@@ -22,7 +22,7 @@ from support.plugins.plugin_context import ContextKeeper
 from support.runs.campaign import size
 from support.runs.seeds import seed_from
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 TOKENS = size(4, 300)
 SEED = seed_from("REGISTRY_LEAK_SEED")

@@ -96,12 +96,14 @@ async def begin(log: EtcdLog) -> EtcdLog:
     return log
 
 
+@pytest.mark.essential
 class TestEtcdLog(LogEngineContract):
     @pytest.fixture
     def open_log(self, etcd: LocalEtcd) -> Callable[[str], EtcdLog]:
         return lambda name: EtcdLog(Settings(**etcd.settings), name)
 
 
+@pytest.mark.essential
 async def test_a_slow_follower_reads_mixed_batches_in_order(
     etcd: LocalEtcd, log_on: Opener
 ) -> None:
@@ -156,6 +158,7 @@ async def test_a_wait_survives_a_reconnection_at_its_start(etcd: LocalEtcd, log_
     await asyncio.wait_for(waiting, 10)
 
 
+@pytest.mark.essential
 async def test_a_follower_continues_after_a_crash(etcd: LocalEtcd, log_on: Opener) -> None:
     log = await begin(log_on(etcd))
     follower = log_on(etcd)
@@ -197,6 +200,7 @@ async def test_calls_leave_a_failed_leader(
         assert await log_on(etcd).read(1) == [b"1", b"2", b"3"]
 
 
+@pytest.mark.essential
 async def test_a_member_without_a_quorum_answers_no_read(tmp_path: Path, log_on: Opener) -> None:
     """The other members may have newer entries, before this member misses its leader."""
     with LocalEtcd(tmp_path, 2) as etcd:
@@ -346,6 +350,7 @@ async def test_status_warns_if_etcd_refuses_the_compaction(
         assert ("etcd refuses to compact" in output) == may_compact
 
 
+@pytest.mark.essential
 async def test_a_user_with_permissions_for_the_prefix(tmp_path: Path, log_on: Opener) -> None:
     with LocalEtcd(tmp_path, arguments=["--bcrypt-cost=4"]) as etcd:
         log = await begin(log_on(etcd, **USER))
@@ -419,6 +424,7 @@ def write_certificates(directory: Path) -> dict[str, str]:
     return {name: str(directory / name) for name in files}
 
 
+@pytest.mark.essential
 async def test_tls_verifies_both_sides(tmp_path: Path, log_on: Opener) -> None:
     good = write_certificates(tmp_path / "good")
     other = write_certificates(tmp_path / "other")

@@ -488,6 +488,7 @@ async def test_a_lapsed_lease_hides_the_instance_until_a_heartbeat(agent: InProc
     await until(is_revived)
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 async def test_py_eureka_client(agent: InProcessAgent) -> None:
     from py_eureka_client.eureka_client import EurekaClient

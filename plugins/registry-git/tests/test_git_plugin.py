@@ -497,6 +497,7 @@ async def test_a_reload_adds_a_repository(host: GitHost) -> None:
         assert await agent.ok("GET appconfig/jobs") == {"workers": 1}
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize("app", ["pay-out", "ledger"], ids=["claimed by a prefix", "without files"])
 async def test_a_commit_releases_only_what_its_token_allows(
@@ -527,6 +528,7 @@ async def test_a_commit_releases_only_what_its_token_allows(
         assert blog not in json.dumps(shown) + text
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize(("token", "words"), [("", "has no token"), ("typo", "does not exist")])
 async def test_no_token_of_the_agent_replaces_the_token_of_a_repository(
@@ -542,6 +544,7 @@ async def test_no_token_of_the_agent_replaces_the_token_of_a_repository(
         assert await agent.ok("GET release/list") == []
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 async def test_a_deleted_token_is_reported_before_the_next_commit(host: GitHost) -> None:
     host.push({f"a/{WEB}": "pool: 1"})
@@ -605,6 +608,7 @@ async def test_a_needed_file_that_cannot_be_read_stops_only_its_application(
         assert await agent.ok("GET appconfig/jobs") == {"a": 1}
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "link"),
@@ -720,6 +724,7 @@ async def test_https_needs_a_trusted_certificate_and_the_password(tmp_path: Path
             await fetch(host, ca_file=files["ca_file"], password="wrong")
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_ssh_needs_a_known_host_and_the_key(
     host: GitHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -217,6 +217,7 @@ def log_in(agent: Agent, bearer_token: str) -> httpx.Response:
     return agent.http.post("acl/login", json=body, headers={"X-Consul-Token": ""})
 
 
+@pytest.mark.essential
 def test_a_service_account_gets_only_the_rights_of_its_service(
     kube: KubeApiServer, agent: Agent, tmp_path: Path
 ) -> None:
@@ -254,6 +255,7 @@ def test_a_service_account_gets_only_the_rights_of_its_service(
     assert agent.get("acl/auth-method/pods")["Config"]["ServiceAccountJWT"] == reviewer
 
 
+@pytest.mark.essential
 def test_logins_with_the_rotating_token_of_the_pod_and_an_audience(
     kube: KubeApiServer, agent: Agent, pod_token: Path
 ) -> None:
@@ -362,6 +364,7 @@ def test_a_program_of_the_kubeconfig_gives_the_token(
     expect(lambda: agent.addresses(shop.web), {"10.0.0.1"})
 
 
+@pytest.mark.essential
 def test_nothing_is_removed_until_kubernetes_has_answered(
     kube: KubeApiServer,
     agent: Agent,
@@ -531,6 +534,7 @@ def test_many_endpoints_cost_one_write_each(
     expect(lambda: agent.ids("kubernetes"), set(), seconds=200)
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("text", ["token: s3cret\n\t- x", "clusters: s3cret", ""])
 def test_a_bad_kubeconfig_is_reported_without_its_content(
     agent: Agent, tmp_path: Path, caplog: pytest.LogCaptureFixture, text: str

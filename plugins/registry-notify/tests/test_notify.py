@@ -464,6 +464,7 @@ def test_retry_after_is_seconds_or_a_date_and_has_a_limit() -> None:
     assert {text: sender_module.Response(429, text).pause_s for text in pauses_s} == pauses_s
 
 
+@pytest.mark.essential
 def test_an_outage_that_ends_between_two_attempts_loses_nothing() -> None:
     common: dict[str, Any] = {"time_ms": 0, "datacenter": "dc1", "text": "", "services": ("web",)}
     alarm = Message(id="a", event="down", **common)
@@ -523,6 +524,7 @@ async def test_bad_settings_stop_the_start(settings: dict[str, Any], reason: str
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 async def test_a_new_leader_repeats_and_loses_nothing(chat: Chat, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:

@@ -56,6 +56,7 @@ def postgres(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalPostgres
         yield server
 
 
+@pytest.mark.essential
 class TestContract(LogEngineContract):
     @pytest.fixture
     def open_log(self, postgres: LocalPostgres) -> Open:
@@ -119,6 +120,7 @@ async def silenced(admin: asyncpg.Connection) -> AsyncIterator[None]:
         send(signal.SIGCONT)
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("crash", [False, True])
 async def test_entries_and_claim_survive_a_restart(
     postgres: LocalPostgres, log: PostgresLog, crash: bool
@@ -133,6 +135,7 @@ async def test_entries_and_claim_survive_a_restart(
     assert await log.read(1) == [b"1", b"2"]
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("change", ["epoch = 2", "trimmed = 2"])
 async def test_an_append_checks_again_after_it_waited_for_the_lock(
     log: PostgresLog, admin: asyncpg.Connection, change: str
@@ -214,6 +217,7 @@ async def test_servers_create_the_tables_at_the_same_time(opened: Open) -> None:
     assert sum(epochs) == 1
 
 
+@pytest.mark.essential
 async def test_the_permissions_in_the_readme_are_enough(
     postgres: LocalPostgres, opened: Open, admin: asyncpg.Connection
 ) -> None:
@@ -235,6 +239,7 @@ async def test_the_permissions_in_the_readme_are_enough(
     await log.delete("key")
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize(
     ("default", "used"), [("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")]
 )
@@ -257,12 +262,14 @@ async def test_a_direct_connection_plans_a_statement_once(postgres: LocalPostgre
     assert found[-1] == 3
 
 
+@pytest.mark.essential
 async def test_a_wrong_password_is_not_quoted(opened: Open) -> None:
     with pytest.raises(RegistryError, match="password authentication failed") as caught:
         await opened(password="hunter2").read(1)
     assert "hunter2" not in str(caught.value)
 
 
+@pytest.mark.essential
 async def test_a_standby_is_refused_until_its_promotion(
     postgres: LocalPostgres, log: PostgresLog
 ) -> None:
@@ -292,6 +299,7 @@ async def test_dead_and_silent_hosts_are_skipped(
         assert await asyncio.wait_for(log.claim("a", 600), 20) == 1
 
 
+@pytest.mark.essential
 async def test_a_put_checks_the_epoch_again_after_it_waited_for_the_lock(
     log: PostgresLog, admin: asyncpg.Connection
 ) -> None:
@@ -302,6 +310,7 @@ async def test_a_put_checks_the_epoch_again_after_it_waited_for_the_lock(
     assert await put == [0]
 
 
+@pytest.mark.essential
 async def test_a_dump_is_used_once_it_is_restored_completely(
     postgres: LocalPostgres, opened: Open, log: PostgresLog
 ) -> None:
@@ -327,6 +336,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "REVIEW_S", 0)
 
 
+@pytest.mark.essential
 @pytest.mark.usefixtures("patient")
 async def test_hosts_are_chosen_by_their_log_and_timeline(
     postgres: LocalPostgres, opened: Open, tmp_path: Path
@@ -495,6 +505,7 @@ def serve_tls(postgres: LocalPostgres) -> None:
     postgres.restart()
 
 
+@pytest.mark.essential
 async def test_tls(opened: Open, tmp_path: Path) -> None:
     with LocalPostgres(tmp_path) as server:
         admin = await asyncpg.connect(server.url)

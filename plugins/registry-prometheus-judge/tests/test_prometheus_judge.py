@@ -30,6 +30,8 @@ from support.agents.programs import GOOD, fleet_of
 from support.platforms.client_packages import need
 from support.timing.waiting import until
 
+pytestmark = pytest.mark.essential
+
 _README = (Path(__file__).resolve().parents[1] / "README.md").read_text()
 _EXAMPLE = json.loads(_README.split("```")[1].removeprefix("json"))
 (METRIC,) = _EXAMPLE["plugins"]["settings"]["prometheus-judge"]["applications"]["web"].values()

@@ -81,6 +81,7 @@ async def test_only_a_token_that_may_read_secrets_gets_the_plain_text(
     assert KEY not in caplog.text
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 async def test_a_right_in_this_datacenter_decrypts_nothing_of_another(agent: Guarded) -> None:
     here = {"Name": "here", "Rules": secrets_rule("shop/"), "Datacenters": ["dc1"]}

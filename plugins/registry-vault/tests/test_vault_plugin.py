@@ -98,6 +98,7 @@ async def test_a_failed_version_stays_back_after_its_release_is_gone_and_a_resta
         assert await agent.ok("GET appconfig/web") == {"count": 7, "pin": "2"}
 
 
+@pytest.mark.essential
 async def test_fields_become_secrets_and_nothing_removes_them(vault: Vault, tmp_path: Path) -> None:
     vault.put("web", {"db": {"port": 5432, "tls": True}, "pin": "1"})
     db = {"port": "5432", "tls": "true"}
@@ -120,6 +121,7 @@ async def test_fields_become_secrets_and_nothing_removes_them(vault: Vault, tmp_
         await until(lambda: lookup()["data"].get("last_renewal"))
 
 
+@pytest.mark.essential
 async def test_the_token_limits_a_path_and_other_paths_go_on(vault: Vault, tmp_path: Path) -> None:
     vault.put("pay", {"pin": "1"})
     vault.put("web", {"pin": "2"})

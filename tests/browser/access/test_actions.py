@@ -3,11 +3,14 @@
 import re
 from collections.abc import Callable
 
+import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from browser.access.users import create_token, open_as, press, rewrite, visit
 from browser.test_way_around import tab_to
 from registry.client import Client
+
+pytestmark = pytest.mark.essential
 
 READS = """
 acl = "read"

@@ -8,6 +8,8 @@ from playwright.sync_api import expect
 from browser.access.users import client_of, open_as, press, rewrite, sign_in, visit
 from browser.test_applications import apply
 
+pytestmark = pytest.mark.essential
+
 TEXT = "typed-with-care"
 GLOBAL = {"Policies": [{"Name": "global-management"}]}
 

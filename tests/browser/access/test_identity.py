@@ -5,6 +5,7 @@ from base64 import b64decode
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import Page, expect
 
 from browser.access.users import (
@@ -22,6 +23,7 @@ from registry.testing.process import AgentProcess
 from support.access.guarded import rules
 
 
+@pytest.mark.essential
 def test_signing_out_leaves_nothing_behind(
     page: Page, inspect: Callable[[Page, str], None]
 ) -> None:
@@ -115,6 +117,7 @@ def test_a_sign_in_ends_when_its_token_expires(page: Page, admin: Client) -> Non
     expect(main).to_contain_text("Sign in to see this page")
 
 
+@pytest.mark.essential
 def test_pages_explain_missing_permissions(
     page: Page, admin: Client, inspect: Callable[[Page, str], None]
 ) -> None:
@@ -171,6 +174,7 @@ def test_a_token_that_sees_no_instance_is_told_so_and_sees_no_health(
         press(page, "Sign out")
 
 
+@pytest.mark.essential
 def test_an_open_page_follows_the_permissions_of_its_token(page: Page, admin: Client) -> None:
     token = create_token(admin, "watcher", 'key_prefix "live/" { policy = "read" }')
     admin.kv_put("live/a", b"first")
@@ -189,6 +193,7 @@ def test_an_open_page_follows_the_permissions_of_its_token(page: Page, admin: Cl
     expect(main).not_to_contain_text("live")
 
 
+@pytest.mark.essential
 def test_a_panel_works_with_the_token_and_runs_no_script(page: Page, problems: list[str]) -> None:
     open_as(page, "overview")
     panel = page.frame_locator("iframe[title=Pages]")

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+import pytest
 from playwright.sync_api import Page, expect
 
 from browser.access.users import (
@@ -78,6 +79,7 @@ def test_a_policy_a_role_and_a_token_are_created(
     inspect(page, "tokens")
 
 
+@pytest.mark.essential
 def test_a_conflicting_edit_is_shown_before_it_is_overwritten(
     page: Page, admin: Client, inspect: Callable[[Page, str], None]
 ) -> None:
@@ -145,6 +147,7 @@ def test_a_token_is_cloned_from_consuls_address(page, admin):
     assert new["SecretID"] != old["SecretID"]
 
 
+@pytest.mark.essential
 def test_a_change_of_a_policy_is_shown_before_the_policy_is_deleted(page, admin):
     policy = {"Name": "contested", "Rules": 'operator = "read"'}
     policy_id = admin.put("/v1/acl/policy", json_body=policy).json()["ID"]

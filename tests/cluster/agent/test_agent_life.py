@@ -60,6 +60,7 @@ def log_of(agent: AgentProcess) -> str:
 # Files
 
 
+@pytest.mark.essential
 def test_an_edit_reloads_services_and_keeps_check_states(agent: AgentProcess) -> None:
     web: dict[str, Any] = {"name": "web", "port": 80, "check": {"ttl": "1h"}}
     db: dict[str, Any] = {"name": "db", "port": 5432}
@@ -217,6 +218,7 @@ def test_the_log_is_also_written_to_a_file(tmp_path: Path) -> None:
 # Restarts
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.slow
 def test_registrations_survive_a_restart(agent: AgentProcess, how: str) -> None:

@@ -36,6 +36,7 @@ def copy_core(folder: Path) -> None:
     listing.write_text(re.sub(r"(?ms)^FEATURES: .*?^]", "FEATURES = []", listing.read_text()))
 
 
+@pytest.mark.essential
 def test_a_cluster_without_features_does_the_jobs_of_the_core(tmp_path: Path) -> None:
     copy_core(tmp_path / "core")
     (tmp_path / "plugins").mkdir()

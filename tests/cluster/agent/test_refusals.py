@@ -23,7 +23,7 @@ from registry.storage.store import Batch
 from registry.testing.ports import free_ports
 from registry.testing.process import AgentProcess, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 VALUE_BYTES_MAX = 512 * 1024
 

@@ -35,6 +35,7 @@ def release(agent: AgentProcess, domain: str) -> None:
     agent.client.put("/v1/release/apply", json_body={"Files": files})
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_one_request_and_a_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with AgentProcess(tmp_path, arguments=["-dev"]) as agent:

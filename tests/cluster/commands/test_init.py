@@ -109,6 +109,7 @@ def config_of(cluster: ClusterDirectory, host: str) -> Any:
     return json.loads((cluster.hosts / host / "agent.json").read_text())
 
 
+@pytest.mark.essential
 def test_the_self_checks_find_nothing(cluster: ClusterDirectory) -> None:
     def findings() -> list[Any]:
         found = admin_of(cluster).get("/v1/operator/findings").json()
@@ -183,6 +184,7 @@ def test_the_tokens_of_a_client_agent_have_no_further_rights(
         client.kv_get("app/port")
 
 
+@pytest.mark.essential
 def test_a_token_is_created_once_and_stays_revoked(cluster: ClusterDirectory, shell: Shell) -> None:
     admin = admin_of(cluster)
     create = "registry init -create-tokens"

@@ -195,6 +195,7 @@ def test_a_server_that_is_added_half_way_works(
     site.works()
 
 
+@pytest.mark.essential
 def test_hosts_that_are_added_after_all_rotations_work(
     site: Hosts, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -216,6 +217,7 @@ def test_hosts_that_are_added_after_all_rotations_work(
         Client(former).get("/v1/status/peers")
 
 
+@pytest.mark.essential
 def test_admin_restores_the_snapshots_from_before_and_after(site: Hosts) -> None:
     [old] = site.admin().get("/v1/operator/secrets-keys").json()["Needed"]
     before = site.admin().get("/v1/snapshot").body
@@ -298,6 +300,7 @@ def test_gossip_without_the_directory_waits_for_a_failed_member(
     assert (main(words), keys("Keys")) == (0, {path.read_text().strip()})
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize(
     ("missed", "kinds"), [("secrets", ("gossip", "ca")), ("gossip", ("secrets", "ca"))]
 )
@@ -469,6 +472,7 @@ def test_a_renewal_replaces_only_expired_certificates(
     assert site.files.secrets() == secrets
 
 
+@pytest.mark.essential
 def test_the_renewal_that_status_names_copies_no_secrets_key(
     site: Hosts, monkeypatch: pytest.MonkeyPatch, capsys: Output
 ) -> None:
@@ -489,6 +493,7 @@ def test_the_renewal_that_status_names_copies_no_secrets_key(
     assert main(words) == 0
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("missed", ["secrets", "gossip"])
 def test_a_renewal_deploys_no_outdated_key(site: Hosts, capsys: Output, missed: str) -> None:
     shutil.copytree(site.files.path, copy := site.root / "copy", ignore=lambda *_: ["data"])
@@ -547,6 +552,7 @@ def test_a_stale_pid_file_ends_no_other_program(site: Hosts) -> None:
         rotation.deploy([site.files.hosts / "a"])
 
 
+@pytest.mark.essential
 def test_a_renewal_does_not_bring_back_a_replaced_authority(site: Hosts, capsys: Output) -> None:
     old = shutil.copytree(site.files.path, site.root / "old")
     assert site.rotate("ca") == 0

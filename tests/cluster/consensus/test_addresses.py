@@ -261,6 +261,7 @@ def forged_messages(sender: str, receiver: str, cluster_id: str) -> list[bytes]:
     ]
 
 
+@pytest.mark.essential
 async def test_connections_with_false_server_names_have_no_effect(steady: AgentCluster) -> None:
     """For each server, two connections claim to be the other two servers at another address."""
     before = await asyncio.to_thread(Leadership.of, steady)
@@ -300,6 +301,7 @@ async def test_connections_with_false_server_names_have_no_effect(steady: AgentC
     assert_in_time(statistics.median(latencies), 0.2, "the median write")
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("name", ["", "copy"], ids=["same-name", "other-name"])
 def test_a_copy_of_a_running_server_is_ignored(
     steady: AgentCluster, tmp_path: Path, name: str

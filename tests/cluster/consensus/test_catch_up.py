@@ -187,6 +187,7 @@ def agents(tmp_path: Path) -> Iterator[list[AgentProcess]]:
             agent.kill()
 
 
+@pytest.mark.essential
 @pytest.mark.timeout(150 + (WRITES + KEYS_BEFORE) // 250)
 async def test_a_follower_that_was_down_catches_up_from_a_snapshot(
     agents: list[AgentProcess], capsys: pytest.CaptureFixture[str]

@@ -75,6 +75,7 @@ def start_blank(agent: AgentProcess) -> None:
     agent.start()
 
 
+@pytest.mark.essential
 def test_two_clusters_stay_apart(start: Start) -> None:
     production = start("production")
     staging = start("staging")
@@ -167,6 +168,7 @@ def test_a_datacenter_that_is_gone_can_be_removed(start: Start) -> None:
     assert "dc2" not in one.run("members", "-wan")
 
 
+@pytest.mark.essential
 def test_a_blank_primary_changes_no_permissions_in_other_datacenters(start: Start) -> None:
     acl = {"enabled": True, "default_policy": "deny"}
     one = start("s", primary_datacenter="dc1", acl=acl | {"tokens": {"master": ROOT}})

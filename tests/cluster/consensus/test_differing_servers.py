@@ -14,7 +14,7 @@ from registry.storage.store import Batch
 from registry.testing.process import AgentProcess, wait_until
 from support.log_engines.chosen_engine import ClusterOnChosenEngine
 
-pytestmark = pytest.mark.fresh_interpreter
+pytestmark = [pytest.mark.fresh_interpreter, pytest.mark.essential]
 
 TOKENS = {"initial_management": "root", "default": "root"}
 CONFIG = {"acl": {"enabled": True, "default_policy": "deny", "tokens": TOKENS}}

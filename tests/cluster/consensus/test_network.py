@@ -218,6 +218,7 @@ def tell(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
     return write
 
 
+@pytest.mark.essential
 def test_an_isolated_leader_steps_down_and_rejoins(
     cluster: AgentCluster, network: NamespaceNetwork, tell: Callable[[str], None]
 ) -> None:

@@ -186,6 +186,7 @@ async def run_with_stale_reads(cluster: AgentCluster, network: NamespaceNetwork)
                     return load
 
 
+@pytest.mark.essential
 @pytest.mark.timeout(900 + 60 * ROUNDS)
 def test_real_faults_lose_nothing(tmp_path: Path) -> None:
     if reason := unavailable_reason():

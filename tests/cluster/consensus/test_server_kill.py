@@ -33,7 +33,7 @@ from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from
 from support.timing.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 ROUNDS = size(2, 20)
 SEED = seed_from("REGISTRY_KILL_SEED")

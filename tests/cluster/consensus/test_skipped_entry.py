@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 UNKNOWN = b"\x81\xa4type\xa7kv-sing"
 
 
+@pytest.mark.essential
 def test_an_unknown_entry_is_skipped_as_the_log_advises(tmp_path: Path) -> None:
     agent = AgentProcess(tmp_path)
     with agent:

@@ -240,6 +240,7 @@ def scene(cluster: AgentCluster) -> Scene:
     return Scene(cluster, random.Random(seed))
 
 
+@pytest.mark.essential
 def test_cached_answers_converge_and_show_nothing_hidden(scene: Scene) -> None:
     rng = scene.rng
     events = [scene.kill_leader, scene.kill_follower, scene.save, scene.restore, scene.revoke]

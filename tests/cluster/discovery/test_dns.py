@@ -63,6 +63,7 @@ def gives(agent: AgentProcess, count: int, name: str = "web.service.consul") -> 
     return lambda: len(addresses(agent, name)) == count
 
 
+@pytest.mark.essential
 @pytest.mark.parametrize("over_tcp", [False, True], ids=["udp", "tcp"])
 @pytest.mark.parametrize("name", ["server1", "server2", "client1"])
 def test_every_agent_resolves_names(cluster: AgentCluster, name: str, over_tcp: bool) -> None:

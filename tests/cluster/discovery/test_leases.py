@@ -12,7 +12,7 @@ from registry.testing.process import AgentProcess, wait_until
 from support.agents.answers import always, over_dns, over_http, read
 from support.agents.commands import command
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), pytest.mark.essential]
 
 
 def take_lease(agent: AgentProcess, number: int, name: str = "web", ttl: str = "1h") -> None:

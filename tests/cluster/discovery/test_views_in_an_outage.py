@@ -100,6 +100,7 @@ def start_alone(agent: AgentProcess) -> None:
     eventually(lambda: starts() > before, "the start")
 
 
+@pytest.mark.essential
 def test_an_agent_gives_its_last_answers_after_a_restart(tmp_path: Path) -> None:
     config = SHORT_HOLD | {"restart_grace": "10m"}
     with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
@@ -182,6 +183,7 @@ def test_stored_reverse_lookups_win_over_recursors(tmp_path: Path) -> None:
             assert names(each) == ["host1.node.dc1.consul."]
 
 
+@pytest.mark.essential
 def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
     config = ACL | SHORT_HOLD | {"plugins": {"settings": {"eureka": {"services": ["*"]}}}}
     with AgentCluster(tmp_path, servers=1, clients=1, config=config) as cluster:
@@ -221,6 +223,7 @@ def test_stored_views_keep_to_their_tokens(tmp_path: Path) -> None:
             cached(agent, "web", weak)
 
 
+@pytest.mark.essential
 def test_unused_tokens_are_revalidated(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, servers=1, clients=1, config=ACL | SHORT_HOLD) as cluster:
         server, agent = cluster.agents

@@ -135,6 +135,7 @@ def holds_of(lines: list[dict[str, Any]]) -> list[Held]:
     return held
 
 
+@pytest.mark.essential
 @pytest.mark.timeout(120 + 2 * SECONDS)
 def test_a_lock_has_one_holder_at_a_time(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -142,6 +142,7 @@ def test_no_overlap_when_agents_or_holders_fail(tmp_path: Path) -> None:
             history.validate("first", "second")
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_no_overlap_under_a_partition(tmp_path: Path) -> None:

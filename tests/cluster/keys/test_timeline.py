@@ -37,6 +37,7 @@ def entries_once(
     return found
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_authors_survive_forwarding_an_election_and_a_restore(tmp_path: Path) -> None:
     with AgentCluster(tmp_path, clients=1, config=CONFIG) as cluster:

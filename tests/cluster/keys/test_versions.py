@@ -14,6 +14,7 @@ from support.access.guarded import ROOT
 from support.leaks.cluster import guarded_cluster
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_a_client_agent_rolls_back_a_restored_prefix(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]

@@ -76,6 +76,7 @@ def test_agents_rejoin_after_a_kill_and_after_a_leave(make: Make) -> None:
     wait_until(lambda: alive_seen_by(client) == both, "it is back after a leave")
 
 
+@pytest.mark.essential
 def test_a_cluster_is_bootstrapped_only_once(make: Make) -> None:
     first = make("first", "-server", "-bootstrap-expect=1")
     first.start()

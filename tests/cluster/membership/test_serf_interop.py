@@ -228,6 +228,7 @@ def key(request: pytest.FixtureRequest) -> bytes | None:
     return found
 
 
+@pytest.mark.essential
 async def test_both_implementations_share_a_pool(tmp_path: Path, key: bytes | None) -> None:
     """Test joins, events, queries and leaves in both directions."""
     async with AsyncExitStack() as stack:

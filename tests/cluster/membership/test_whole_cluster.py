@@ -111,6 +111,7 @@ def keys(agent: AgentProcess) -> dict[str, dict[str, int]]:
 # Encryption
 
 
+@pytest.mark.essential
 def test_keyring_files_are_readable_only_by_the_owner(cluster: AgentCluster) -> None:
     server = cluster.servers[0]
     client = cluster.clients[0]
@@ -323,6 +324,7 @@ def test_autopilot_settings_apply_to_the_whole_cluster(cluster: AgentCluster) ->
 # Taking the cluster apart
 
 
+@pytest.mark.essential
 @pytest.mark.slow
 def test_agents_and_servers_are_lost_and_replaced(cluster: AgentCluster, tmp_path: Path) -> None:
     client, lost = cluster.clients

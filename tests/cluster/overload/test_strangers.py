@@ -35,7 +35,12 @@ from support.runs.campaign import assert_in_time, size
 from support.runs.seeds import seed_from
 from support.strangers import Stranger, Target, dns, gossip, http, server_port
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.fresh_interpreter]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.alone,
+    pytest.mark.fresh_interpreter,
+    pytest.mark.essential,
+]
 
 ROUNDS = size(1, 10)
 SEED = seed_from("REGISTRY_STRANGERS_SEED")

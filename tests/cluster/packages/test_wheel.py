@@ -52,6 +52,7 @@ def test_a_wheel_holds_its_package_and_nothing_else(project: Path, tmp_path: Pat
     assert packed == {f"{package.name}/{name}" for name in files_of(package)}
 
 
+@pytest.mark.essential
 def test_an_installed_agent_serves_the_ui(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     source = tmp_path / "source"
     source.mkdir()

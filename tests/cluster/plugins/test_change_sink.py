@@ -102,6 +102,7 @@ async def write_all(cluster: AgentCluster, half_way: Callable[[], None]) -> None
         await asyncio.to_thread(half_way)
 
 
+@pytest.mark.essential
 @pytest.mark.timeout(200)
 async def test_every_change_is_delivered_in_order(
     cluster: AgentCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]

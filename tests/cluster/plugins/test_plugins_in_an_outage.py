@@ -72,6 +72,7 @@ async def applications(agent: Guarded, token: str, query: str = "") -> list[str]
     return sorted(each["name"] for each in listed.json()["applications"]["application"])
 
 
+@pytest.mark.essential
 async def test_routes_of_discovery_answer_with_the_permissions_of_the_caller(
     tmp_path: Path,
 ) -> None:

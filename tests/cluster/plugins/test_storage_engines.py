@@ -12,7 +12,7 @@ from registry.plugins.discovery import GROUP
 from registry.testing.agent_cluster import AgentCluster
 from registry.testing.process import AgentProcess, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.essential]
 
 SQLITE = f"-plugin-dir={Path(__file__).resolve().parents[3] / 'plugins' / 'registry-sqlite'}"
 TOKENS = {"initial_management": "root", "default": "root"}

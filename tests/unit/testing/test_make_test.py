@@ -17,7 +17,7 @@ from tools.docs.terminal import copy_makefile
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 
-PLUGINS = [f"support.runs.{name}" for name in ("file_times", "long_tests", "selection")]
+PLUGINS = [f"support.runs.{name}" for name in ("edges", "file_times", "long_tests", "selection")]
 CONFTEST = f"pytest_plugins = {PLUGINS}"
 FAILS_AFTER_ANOTHER = """
 seen = []
@@ -43,6 +43,13 @@ def test_long(): time.sleep(0.3)
 @pytest.mark.always
 def test_story(): time.sleep(0.3)
 """
+STORY_AND_DETAIL = """
+import pytest
+pytestmark = pytest.mark.slow
+@pytest.mark.essential
+def test_story(): pass
+def test_detail(): pass
+"""
 LONG_IDS = ["tests/test_planted.py::test_long", "tests/test_planted.py::test_story"]
 FAILING_EXAMPLE = """
 from hypothesis import given, strategies
@@ -57,18 +64,18 @@ def make(
     return run(["make", *target.split(), "JOBS=0"], tests, folder, file, **variables)
 
 
-def ci(phases: str, tests: str, folder: Path) -> tuple[bool, str]:
+def ci(phases: str, tests: str, folder: Path, file: str = "test_planted.py") -> tuple[bool, str]:
     """Run `.ci/run` as a user who is not root, and who has all programs."""
     (folder / "bin").mkdir()
     (folder / "bin" / "id").write_text("#!/bin/sh\necho 1000\n")
     (folder / "bin" / "id").chmod(0o755)
     given = {
         f"REGISTRY_TEST_{name}": "unused"
-        for name in ("CONSUL", "KUBERNETES", "VAULT", "OTHER_PYTHON")
+        for name in ("CONSUL", "KUBERNETES", "VAULT", "OTHER_PYTHON", "NEW_ETCD")
     }
     given |= {"PYTHON": sys.executable, "TEST_TOOLS": str(Path(sys.executable).parent)}
     given |= {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}", "PYTEST_ARGS": "-n 1"}
-    return run(["bash", ".ci/run", *phases.split()], tests, folder, "test_planted.py", **given)
+    return run(["bash", ".ci/run", *phases.split()], tests, folder, file, **given)
 
 
 def run(
@@ -81,6 +88,7 @@ def run(
     (folder / "tests" / "simulation").mkdir(parents=True)
     (folder / "plugins").mkdir()
     (folder / "tests" / "conftest.py").write_text(CONFTEST)
+    (folder / "tests" / file).parent.mkdir(exist_ok=True)
     (folder / "tests" / file).write_text(tests)
     inherited = ("MAKE", "PYTEST_", REQUIRE_PROGRAMS, SCALE_VARIABLE)
     environment = {k: v for k, v in os.environ.items() if not k.startswith(inherited)}
@@ -191,6 +199,17 @@ def test_ci_runs_every_phase_and_ends_with_their_times(
     assert "Left out" not in output
     assert re.findall(r"(?m)^ +\d+ s  (.*)$", output) == ["tests/test_planted.py", *times]
     assert passed == passes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "directory", "count"),
+    [("slow", "clients", 1), ("all slow", "clients", 2), ("slow", "security", 2)],
+)
+def test_ci_leaves_out_only_the_edges_and_keeps_their_stories(tmp_path, words, directory, count):
+    passed, output = ci(words, STORY_AND_DETAIL, tmp_path, f"{directory}/test_planted.py")
+    assert f" {count} passed" in output
+    assert passed
 
 
 def test_ci_lists_its_phases_after_a_wrong_name(tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ class Attempt:
 
     @property
     def has_level_7(self) -> bool:
-        """False while an upgrade from 0.14 is open. Rules that need new fields wait until then."""
+        """False for older data until its upgrade is finished. Rules with new fields wait for that."""
         return state_level(self.snapshot) >= 7
 
     @property
