@@ -59,7 +59,7 @@ class Attempt:
 
     @property
     def has_level_7(self) -> bool:
-        """False for older data until its upgrade is finished. Rules with new fields wait for that."""
+        """False for older data until its upgrade is finished. Rules with new fields wait."""
         return state_level(self.snapshot) >= 7
 
     @property
