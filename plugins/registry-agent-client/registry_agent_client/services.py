@@ -107,6 +107,7 @@ class Service:
 
 
 class _Check(msgspec.Struct, rename="pascal"):
+    name: str = ""
     notes: str = ""
     node: str = ""
 
@@ -154,6 +155,8 @@ class Registration:
         self.service = service
         self._on_registered = on_registered
         self._check_id = f"service:{service.id}"
+        # A rollout knows by the name "Heartbeat" that the check tests nothing.
+        self._check_name = "Heartbeat with check" if service.check else "Heartbeat"
         self._http_check_id = f"{self._check_id}:http"
         self._update_path = path_of("/v1/agent/check/update", self._check_id)
         self._deregister_path = path_of("/v1/agent/service/deregister", service.id)
@@ -287,8 +290,13 @@ class Registration:
         response = await self._connection.send("GET", path, accept=[404])
         if "x-registry-from-file" in response.headers:
             return True
-        if check := await self._registered_check(f"service:{known.id}"):
-            return not is_self_registered(check.notes)
+        check = await self._registered_check(f"service:{known.id}")
+        if check and is_self_registered(check.notes):
+            return False
+        # An operator who removes our heartbeat, or registers it again with another TTL, erases its
+        # notes but does not take over the service.
+        if check and check.name != self._check_name:
+            return True
         is_like_ours = known == _Listed(ours.id, ours.name, ours.address, ours.port)
         return response.is_success and not (self._has_registered and is_like_ours)
 
@@ -384,8 +392,7 @@ class Registration:
             "Meta": dict(service.meta),
             "Check": {
                 "CheckID": self._check_id,
-                # A rollout knows by the name "Heartbeat" that the check tests nothing.
-                "Name": "Heartbeat with check" if service.check else "Heartbeat",
+                "Name": self._check_name,
                 "Notes": self._notes,
                 "Status": status,
                 "TTL": api_duration(seconds(service.ttl)),

@@ -83,9 +83,25 @@ async def test_a_service_that_another_has_replaced_stays(agent, registry, name, 
     assert registered(agent, name)[0] == 80
 
 
-async def test_the_registration_of_a_killed_process_is_replaced(agent, registry, name):
+async def test_the_same_definition_with_the_check_of_another_stays(agent, registry, name):
+    async with registry.service(name, id=name, port=81, ttl="1h"):
+        body = {"Name": name, "Port": 81, "Check": CHECK}
+        agent.put("/v1/agent/service/register", json_body=body)
+    port, checks = registered(agent, name)
+    assert (port, list(checks)) == (81, ["theirs"])
+
+
+async def test_a_service_whose_heartbeat_was_edited_is_deregistered(agent, registry, name):
+    async with registry.service(name, id=name, port=81, ttl="1h"):
+        longer = {"ID": f"service:{name}", "Name": "Heartbeat", "ServiceID": name, "TTL": "2h"}
+        agent.put("/v1/agent/check/register", json_body=longer)
+    assert registered(agent, name) == (None, {})
+
+
+@pytest.mark.parametrize("port", [80, 81])
+async def test_the_registration_of_a_killed_process_is_replaced(agent, registry, name, port):
     check = {"TTL": "1h", "Notes": "Registration of a killed process"}
-    agent.put("/v1/agent/service/register", json_body={"Name": name, "Port": 80, "Check": check})
+    agent.put("/v1/agent/service/register", json_body={"Name": name, "Port": port, "Check": check})
     async with registry.service(name, id=name, port=81, ttl="1h"):
         assert registered(agent, name)[0] == 81
     assert registered(agent, name) == (None, {})
