@@ -129,11 +129,12 @@ class DiskTree(FileTree):
             f"Cannot tell which files of {self.root} git ignores, and they may be secret"
         )
         variables = {**os.environ, "GIT_INDEX_FILE": index} if index else None
+        cwd = folder or self.root
         try:
-            done = subprocess.run(
-                command, cwd=folder or self.root, env=variables, capture_output=True, check=False
-            )
+            done = subprocess.run(command, cwd=cwd, env=variables, capture_output=True, check=False)
         except OSError as error:
+            if error.filename == cwd:  # a `Path`, so never the program, even if both are "git"
+                raise _files_error("Error reading the directory", str(cwd), error) from error
             advice = "Install git, or release a clean copy without .git and .gitignore"
             raise FilesError(f"{failure}: cannot run git ({error.strerror}). {advice}") from error
         if done.returncode not in (0, 1):

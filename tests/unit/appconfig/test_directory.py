@@ -7,7 +7,7 @@ import pytest
 
 from registry.appconfig.directory import Directory
 from registry.appconfig.documents.sources import Style
-from registry.errors import InvalidInput, NotFound
+from registry.errors import FilesError, InvalidInput, NotFound
 from registry.runtime.disk_tree import DiskTree
 from support.inputs.release_api import APPLY, PLAN, apply, stops
 from support.inputs.working_copies import write_files
@@ -104,6 +104,22 @@ def test_a_comparison_lists_the_changes_of_each_profile(tmp_path):
     (change,) = new.compare("web", old).changes
     assert (change.profile, change.name, change.old, change.new) == ("prod", "price", b"20", b"21")
     assert not new.compare("jobs", old).changed
+
+
+def test_a_directory_that_is_moved_during_the_read_is_not_blamed_on_git(tmp_path, monkeypatch):
+    root = write_files(tmp_path / "config", FOLDERS)
+    (tmp_path / ".git").mkdir()
+    run = subprocess.run
+
+    def move_and_run(*arguments, **options):
+        if root.exists():
+            root.rename(tmp_path / "old")
+        return run(*arguments, **options)
+
+    monkeypatch.setattr(subprocess, "run", move_and_run)
+    with pytest.raises(FilesError) as raised:
+        DiskTree(root)
+    assert str(raised.value).endswith(f"open {root}: no such file or directory")
 
 
 def test_the_import_loads_no_parser_and_no_event_loop():
