@@ -92,7 +92,7 @@ REPEATING = ("acl token ensure", "appconfig ", "init", "rotate ")
 READING = """
     check compare datacenters debug decode diff explain export get get-config health history info
     inspect instances list list-peers members monitor nodes ok-to-stop plan preview read rtt save
-    services show state status suggest timeline translate-rules wait watch watches why
+    services show state status suggest template timeline translate-rules wait watch watches why
 """.split()  # noqa: SIM905 - easier to read than a list
 
 

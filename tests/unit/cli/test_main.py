@@ -53,7 +53,8 @@ OF_DIRECTORY = f"force app format prune repository take-over {TERMS}"
 SIDECAR_FLAGS = (
     "address cache cache-any-agent cache-dir check command-timeout file flat format health "
     "health-interval "
-    "instance mode node out port profile register reload settle wait service expand"
+    "instance mode node out port profile register reload settle wait service expand "
+    "dir env-separator subtree"
 )
 SERVER_FLAGS = CLIENT_FLAGS | {"datacenter", "stale", "namespace", "partition"}
 
@@ -205,6 +206,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
     "plugins new": ("dir with", set()),
     "release apply": (f"base detach m {OF_DIRECTORY}", SERVER_FLAGS),
     "release approve": ("app m", SERVER_FLAGS),
+    "release check": ("format since", set()),
     "release diff": ("app format", SERVER_FLAGS),
     "release export": ("app", SERVER_FLAGS),
     "release import": ("files", SERVER_FLAGS),

@@ -79,9 +79,11 @@ async def test_a_broken_edit_is_shown_and_the_values_stay(tmp_path, caplog, path
         await until_errors(agent, 0)
 
 
-@pytest.mark.parametrize("text", ["[", "password: x"], ids=["broken", "invalid"])
+@pytest.mark.parametrize("text", ["[", "pool: many"], ids=["broken", "invalid"])
 async def test_an_error_at_the_start_can_be_corrected(tmp_path, text):
-    async with serving(tmp_path, FILES | {"web/default.yaml": text}) as agent:
+    schema = '{"properties": {"pool": {"type": "integer"}}}'
+    files = FILES | {"web/default.yaml": text, "web/schema.json": schema}
+    async with serving(tmp_path, files) as agent:
         assert await read(agent, "jobs") == {"n": 1}
         await until_errors(agent, 1)
         write_files(tmp_path, {"web/default.yaml": "pool: 7"})
