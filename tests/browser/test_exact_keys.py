@@ -307,3 +307,57 @@ def test_a_weight_keeps_its_reason_and_a_drain_takes_days_and_a_trimmed_zone(pag
     expect(dialog).to_be_hidden()
     (drain,) = client.get("/v1/drains", {"service": "steered"}).json()
     assert (drain["Zone"], sent.value.post_data_json["TTL"]) == ("east", "168h")
+
+
+def test_a_double_click_fires_one_event(page, client):
+    page.goto("events")
+    page.get_by_role("button", name="Fire an event").first.click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name", exact=True).fill("once")
+    dialog.get_by_role("button", name="Fire", exact=True).evaluate("b => { b.click(); b.click() }")
+    expect(dialog).to_be_hidden()
+    assert len(client.get("/v1/event/list", {"name": "once"}).json()) == 1
+
+
+#: The fields of an exported entry, and the value that it stores; None if it is refused.
+ENTRIES = [
+    ({"value": 8080}, None),
+    ({"valeu": "bmV3"}, None),
+    ({"value": "not base64"}, None),
+    ({"value": "bmV3", "flags": -1}, None),
+    ({"value": "bmV3", "flags": 1 << 64}, None),
+    ({"Value": "bmV3"}, b"new"),
+    ({"value": "bm\nV3", "comment": "x"}, b"new"),
+    ({"value": None}, b""),
+    ({}, b""),
+]
+
+
+@pytest.mark.essential
+def test_an_import_accepts_what_the_command_accepts(page, agent, client):
+    for fields, value in ENTRIES:
+        client.delete("/v1/kv/entry/", {"recurse": True})
+        exported = json.dumps([{"key": "entry/command", **fields}])
+        agent.run("kv", "import", exported, status=int(value is None))
+        dialog = begin(page, "", "Import")
+        upload(dialog, exported.replace("command", "console").encode())
+        if value is None:
+            expect(dialog).to_contain_text("This cannot be imported")
+        else:
+            press(dialog, "Import")
+            expect(dialog).to_contain_text("Done")
+        assert client.kv_get("entry/command") == client.kv_get("entry/console") == value, fields
+
+
+def test_a_hidden_file_is_imported_only_if_it_was_chosen(page, client, tmp_path):
+    (tmp_path / "site").mkdir()
+    for name in (".env", "port"):
+        (tmp_path / "site" / name).write_text("1")
+    for kind, chosen in [("Files", "site/.env"), ("A folder of files", "site")]:
+        dialog = begin(page, "", "Import")
+        dialog.get_by_role("radio", name=re.compile(f"^{kind}")).check()
+        dialog.locator("input[type=file]").set_input_files(tmp_path / chosen)
+        expect(dialog).to_contain_text("New 1")
+        press(dialog, "Import")
+        expect(dialog).to_contain_text("Done")
+    assert (client.kv_get(".env"), stored(client, "site/")) == (b"1", {"port": (b"1", 0)})

@@ -45,6 +45,24 @@ def test_an_old_value_is_restored(
     expect(versions(page).first).to_contain_text("it was better")
 
 
+@pytest.mark.essential
+def test_a_restore_stops_for_a_value_that_was_saved_meanwhile(page, agent):
+    write(agent, "own/raced", "first\n", "second\n")
+    page.goto("kv/own/raced")
+    page.get_by_role("button", name="History").click()
+    expect(versions(page)).to_have_count(2)
+    versions(page).last.click()
+    page.get_by_role("button", name="Restore this version").click()
+    write(agent, "own/raced", "theirs\n")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name="Restore this version").click()
+    expect(dialog).to_contain_text("Someone else has saved this key")
+    assert agent.client.kv_get("own/raced") == b"theirs\n"
+    dialog.get_by_role("button", name="Restore this version").click()
+    expect(dialog).to_be_hidden()
+    assert agent.client.kv_get("own/raced") == b"first\n"
+
+
 def test_the_page_follows_new_versions(page: Page, agent: AgentProcess) -> None:
     write(agent, "own/live", "one\n")
     page.goto("kv/own/live?history=1")

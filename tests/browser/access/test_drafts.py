@@ -1,5 +1,6 @@
 """Typed text outlives its form until it is sent or discarded, or the user signs out."""
 
+from datetime import datetime
 from typing import NamedTuple
 
 import pytest
@@ -129,6 +130,23 @@ def test_a_policy_that_somebody_deletes_can_be_saved_again(page, admin):
     press(page, "Save")
     expect(page.get_by_role("dialog")).to_be_hidden()
     assert admin.get("/v1/acl/policy/name/doomed").json()["Rules"] == 'operator = "read"'
+
+
+@pytest.mark.parametrize("is_gone", [True, False], ids=["gone", "still there"])
+def test_an_edited_token_keeps_its_lifetime(page, admin, is_gone):
+    token = admin.put("/v1/acl/token", json_body={"ExpirationTTL": "1h"}).json()
+    main = open_as(page, f"access/tokens/{token['AccessorID']}?edit=1")
+    main.get_by_label("Description").fill(description := f"edited {token['AccessorID']}")
+    if is_gone:
+        admin.delete(f"/v1/acl/token/{token['AccessorID']}")
+        expect(main).to_contain_text("while you were editing it")
+    press(page, "Review and save")
+    press(page, "Save")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    tokens = admin.get("/v1/acl/tokens").json()
+    [saved] = [each for each in tokens if each["Description"] == description]
+    ends, begins = (datetime.fromisoformat(saved[f"{at}Time"]) for at in ("Expiration", "Create"))
+    assert round((ends - begins).total_seconds()) == 3600
 
 
 def test_another_tab_keeps_its_draft_when_the_token_ends_but_not_after_a_sign_out(page, admin):

@@ -28,7 +28,7 @@
 {:else if items}
   <h1>{t(kind)}</h1>
   {#if hasDraft(draftName)}
-    <Notice kind="warn" title={t("goneWhileEditing")} />
+    <Notice kind="warn" title={t(kind === "tokens" ? "endedWhileEditing" : "goneWhileEditing")} />
     <Form {kind} item={{}} {draftName} />
   {:else}
     <Notice title={t("gone")} />

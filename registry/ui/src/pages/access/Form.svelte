@@ -9,7 +9,7 @@
   import Notice from "../../parts/Notice.svelte";
   import Code from "../../parts/code/Code.svelte";
   import Difference from "../../parts/code/Difference.svelte";
-  import { fieldsOf, objectOf, outlineOf } from "./fields";
+  import { fieldsOf, lifetimeOf, objectOf, outlineOf } from "./fields";
   import Links from "./Links.svelte";
   import { idOf, isBuiltIn, isOwn, read, write, type AclObject, type Kind } from "./objects";
   import WhatIf from "./WhatIf.svelte";
@@ -22,8 +22,8 @@
 
   const initial = untrack(() => item);
   const id = idOf(initial);
-  /** `base` is the version that the user began to edit. */
-  const { fields, drop } = untrack(() => new Draft(draftName, { ...fieldsOf(initial), base: initial.ModifyIndex ?? 0 }));
+  /** `base` is the version that the user began to edit. The draft has the lifetime, in case the token must be created again. */
+  const { fields, drop } = untrack(() => new Draft(draftName, { ...fieldsOf(initial), lifetime: lifetimeOf(initial), base: initial.ModifyIndex ?? 0 }));
   /** The version that the user compares with. */
   let saved = $state.raw(initial);
   let isReviewing = $state(false);

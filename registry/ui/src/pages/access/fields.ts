@@ -35,6 +35,13 @@ export const fieldsOf = (item: AclObject) => ({
   lifetime: item.ExpirationTTL ?? "",
 });
 
+/** Returns the lifetime that a stored token was given, or "" if it never expires. */
+export function lifetimeOf({ CreateTime, ExpirationTime }: AclObject): string {
+  if (!CreateTime || !ExpirationTime) return "";
+  const seconds = Math.round((Date.parse(ExpirationTime) - Date.parse(CreateTime)) / 1000);
+  return seconds % 60 ? `${seconds}s` : `${seconds / 60}m`;
+}
+
 /** Returns the body of a write. An update replaces everything, so it repeats the fixed fields of `saved`. */
 export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved: AclObject): AclObject {
   const named = { ID: saved.ID, Name: fields.name.trim(), Description: fields.description };
@@ -58,7 +65,7 @@ export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved:
     Name: saved.Name,
     AuthMethod: saved.AuthMethod,
     ExpirationTime: saved.ExpirationTime,
-    ExpirationTTL: typedDuration(fields.lifetime) || undefined,
+    ExpirationTTL: (!saved.AccessorID && typedDuration(fields.lifetime)) || undefined,
     Description: fields.description,
     Roles: fields.roles,
     Local: fields.isLocal,

@@ -12,6 +12,7 @@
   const { name, payload, node, service, tag } = $derived(fields);
   /** A filter that came back with the draft must be visible. */
   const hadFilter = Boolean(fields.node || fields.service);
+  let isFiring = $state(false);
 
   function finish(): void {
     drop();
@@ -20,13 +21,16 @@
 
   async function fire(event: SubmitEvent): Promise<void> {
     event.preventDefault();
+    if (isFiring) return;
+    isFiring = true;
     const query = { node: node || undefined, service: service || undefined, tag: (service && tag) || undefined };
     const sent = () => send("PUT", path("/v1/event/fire", name.trim()), query, new TextEncoder().encode(payload));
     if (await attempt(sent, t("fired", { name }))) finish();
+    isFiring = false;
   }
 </script>
 
-<Dialog bind:open title={t("fire")}>
+<Dialog bind:open title={t("fire")} isBusy={isFiring}>
   <form id="fire" onsubmit={fire}>
     <label>{t("name")}<input required bind:value={fields.name} autocomplete="off" /></label>
     <label>{t("payload")}<textarea rows="3" class="mono" bind:value={fields.payload} placeholder={t("payloadAbout")}></textarea></label>

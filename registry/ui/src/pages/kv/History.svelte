@@ -3,6 +3,7 @@
   import { guard, writeDenial } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
   import { problemText } from "../../lib/refusals";
+  import { Seen } from "../../lib/seen.svelte";
   import { moment } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Ago from "../../parts/Ago.svelte";
@@ -11,15 +12,13 @@
   import Difference from "../../parts/code/Difference.svelte";
   import { authorOf, historyOf, restore, type Version } from "./history";
   import { written } from "./live.svelte";
+  import { read, type Entry } from "./store";
+  import TheirChange from "./TheirChange.svelte";
   import { bytesOf, formatOf, textOf } from "../../lib/value";
   import { t } from "./words";
 
   /** Lists the versions of a key, shows what each has changed, and restores one. */
-  const { name, index }: {
-    name: string;
-    /** The key's `ModifyIndex`, 0 if there is none. */
-    index: number;
-  } = $props();
+  const { name, entry }: { name: string; entry: Entry | null } = $props();
 
   const own = words(
     {
@@ -60,6 +59,9 @@
     },
   );
 
+  const index = $derived(entry?.ModifyIndex ?? 0);
+  /** The key as it was when the user asked to restore it. */
+  let seen = $state.raw<Seen<Entry | null>>();
   let versions = $state.raw<Version[]>([]);
   let isKept = $state(true);
   let problem = $state("");
@@ -86,8 +88,19 @@
   const before = $derived(textIn(compared));
   const after = $derived(textIn(version));
 
+  function ask(): void {
+    chosen = version!.Index;
+    seen = new Seen(entry, () => read(name));
+    isAsking = true;
+  }
+
   async function run(): Promise<void> {
-    await restore(name, version!.Index, draft.fields.reason);
+    // A rollback has no check-and-set, so look for another user's change just before it.
+    await seen!.write(async (shown) => {
+      if ((await read(name))?.ModifyIndex !== shown?.ModifyIndex) return false;
+      await restore(name, chosen, draft.fields.reason);
+      return true;
+    });
     chosen = other = 0;
     written(name);
   }
@@ -121,7 +134,7 @@
           </select>
         </label>
         {#if version.Index !== index && !version.Deleted && !version.Erased}
-          <button class="button push" {@attach guard(writeDenial("key", name))} onclick={() => ([chosen, isAsking] = [version.Index, true])}>{own("restore")}</button>
+          <button class="button push" {@attach guard(writeDenial("key", name))} onclick={ask}>{own("restore")}</button>
         {/if}
       </header>
       {#if version.Erased || compared?.Erased}<p class="faint">{own("erased")}</p>
@@ -133,6 +146,7 @@
   </section>
   <Confirm bind:open={isAsking} title={own("restore")} action={own("restore")} done={own("restored")} {draft} {run}>
     <div class="stack">
+      {#if seen}<TheirChange {seen} />{/if}
       <p>{own("restoreAbout")}</p>
       <label class="reason-field">{t("reason")}<input bind:value={draft.fields.reason} maxlength="500" placeholder={t("reasonHint")} /></label>
     </div>

@@ -100,7 +100,7 @@
       <p>{new KeyDraft(name).read() ? t("draft") : t("noneAbout")}</p>
       <button class="button" {@attach guard(writeDenial("key", name))} onclick={edit}>{t("create")}</button>
     </Notice>
-    {#if has("kv")}<History {name} index={0} />{/if}
+    {#if has("kv")}<History {name} entry={null} />{/if}
   {/if}
   {#if !isEditing}<Section feed={timeline} />{/if}
 {/if}

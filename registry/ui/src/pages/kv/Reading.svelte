@@ -102,7 +102,7 @@
 </div>
 <Facts {entry} {change} size={value.length} />
 <News {seen} {entry} {edit} {take} />
-{#if isPast}<History name={entry.Key} index={entry.ModifyIndex} />
+{#if isPast}<History name={entry.Key} {entry} />
 {:else}<Value {entry} {value} {text} />{/if}
 <Panels page="key" subject={entry.Key} />
 

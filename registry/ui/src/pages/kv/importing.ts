@@ -3,25 +3,50 @@
 import type { Wanted } from "./changes";
 import type { Json } from "../../lib/json";
 import { base64Of, encoded } from "../../lib/value";
+import { words } from "../../lib/words";
+
+const t = words(
+  {
+    unknown: 'Entry {n} has no "value", but the unknown field "{name}".',
+    value: '"value" of entry {n} must be a string in base64.',
+    flags: '"flags" of entry {n} must be a whole number from 0 to 2^64 - 1.',
+    bytes: "The key of entry {n} is not UTF-8. Import this file with registry kv import.",
+  },
+  {
+    unknown: '第 {n} 项没有 "value"，却有未知字段 "{name}"。',
+    value: '第 {n} 项的 "value" 必须是 base64 字符串。',
+    flags: '第 {n} 项的 "flags" 必须是 0 到 2^64 - 1 之间的整数。',
+    bytes: "第 {n} 项的键不是 UTF-8。请用 registry kv import 导入此文件。",
+  },
+);
+
+const FIELDS = ["key", "key_base64", "flags", "value"];
 
 const fieldOf = (object: Json, name: string): Json | undefined =>
-  object.members?.findLast(([each, value]) => each === name && value.text !== "null")?.[1];
+  object.members?.findLast(([each, value]) => each.toLowerCase() === name && value.text !== "null")?.[1];
 
 /** Recognizes the format of `registry kv export`. */
 export const isExport = ({ items }: Json): boolean => !!items?.every((each) => fieldOf(each, "key")?.string !== undefined);
+
+/** Reads the entry with the number `n` by the rules of `registry kv import`. Throws if it is invalid. */
+function exportedKey(entry: Json, n: number, below: string): Wanted {
+  const names = entry.members!.map(([name]) => name);
+  const unknown = names.find((name) => !FIELDS.includes(name.toLowerCase()));
+  if (unknown !== undefined && !names.some((name) => name.toLowerCase() === "value")) throw new Error(t("unknown", { n, name: unknown }));
+  const value = (fieldOf(entry, "value") ?? { string: "" }).string?.replace(/[\r\n]/g, "");
+  if (value === undefined || value.length % 4 || !/^[A-Za-z0-9+/]*={0,2}$/.test(value)) throw new Error(t("value", { n }));
+  const flags = fieldOf(entry, "flags")?.text ?? "0";
+  if (!/^\d+$/.test(flags) || BigInt(flags) >> 64n) throw new Error(t("flags", { n }));
+  if (fieldOf(entry, "key_base64")?.string) throw new Error(t("bytes", { n }));
+  return { key: below + fieldOf(entry, "key")!.string, value, flags };
+}
 
 /**
  * Returns the keys of an export or a JSON object, and none for other content. Nested objects
  * become folders, strings are stored without their quotes, and other values as they are written.
  */
 export function keysOf(content: Json, below: string): Wanted[] {
-  if (isExport(content)) {
-    return content.items!.map((each) => ({
-      key: below + fieldOf(each, "key")!.string,
-      value: fieldOf(each, "value")?.string ?? "",
-      flags: fieldOf(each, "flags")?.text ?? 0,
-    }));
-  }
+  if (isExport(content)) return content.items!.map((each, at) => exportedKey(each, at + 1, below));
   return (content.members ?? []).flatMap(([name, value]) =>
     value.members
       ? keysOf(value, `${below}${name}/`)
@@ -29,10 +54,10 @@ export function keysOf(content: Json, below: string): Wanted[] {
   );
 }
 
-/** Returns one key per file. Hidden files are skipped. */
+/** Returns one key per file. Hidden files inside a chosen folder are skipped. */
 export function keysOfFiles(files: readonly File[], below: string): Promise<Wanted[]> {
   const named = files.map((file) => ({ file, name: file.webkitRelativePath || file.name }));
-  const seen = named.filter(({ name }) => !/(^|\/)\./.test(name));
+  const seen = named.filter(({ name }) => !name.includes("/."));
   return Promise.all(
     seen.map(async ({ file, name }) => ({
       key: below + name,
