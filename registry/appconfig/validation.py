@@ -21,11 +21,17 @@ REVISION_BYTES_MAX: Final = 1 << 20
 PARTS_MAX: Final = 70_000
 
 
+def shared_file_error(tree: Tree) -> str:
+    """Return the error of the first broken file that every application reads, or ""."""
+    if ANY not in tree.stopped_names:
+        return ""
+    return (tree.selectable("").errors or [file.error for file in tree.files if file.error])[0]
+
+
 def validate_shared_files(tree: Tree) -> None:
     """Raise `InvalidInput` if a file is broken that every application reads."""
-    if ANY in tree.stopped_names:
-        errors = tree.selectable("").errors or [file.error for file in tree.files if file.error]
-        raise InvalidInput(f"nothing is released, because each application reads {errors[0]}")
+    if error := shared_file_error(tree):
+        raise InvalidInput(f"nothing is released, because each application reads {error}")
 
 
 def validate_approved_names(

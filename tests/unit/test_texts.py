@@ -21,7 +21,7 @@ READERS = {
     "a library": """
         agent/outbound/http_client.py client/connector.py config/edits.py plugins/settings.py
         appconfig/files/manifest.py server/endpoint.py state/regexp.py
-        values/text/json_syntax.py runtime/exceptions.py
+        values/text/json_syntax.py runtime/exceptions.py cli/template/template_file.py
     """,
     "version 0.11": "api_objects/level_3.py",
     "we, but the match is of markup or of a whole value": """

@@ -20,6 +20,7 @@ from registry.appconfig.difference import difference
 from registry.appconfig.directory import Directory
 from registry.appconfig.files.tree import Tree
 from registry.appconfig.revisions.plan_objects import file_changes
+from registry.appconfig.validation import shared_file_error
 from registry.appconfig.working_copy import WorkingCopy
 from registry.cli.command import Invocation, command, fails_as
 from registry.cli.on_call import screen
@@ -115,7 +116,8 @@ def _fill(report: _Report, files: LocalDirectory, since: str) -> None:
         # That error is about the whole directory, and names at most one of the broken files.
         tree = directory.tree
         texts = [file.error for file in tree.files] + [place.error for place in tree.places]
-        others = [text for text in dict.fromkeys(texts) if text not in str(error)]
+        named = shared_file_error(tree)
+        others = [text for text in dict.fromkeys(texts) if text and text != named]
         report.errors += (_Error([], text) for text in (str(error), *others))
         return
     report.warnings += warnings
