@@ -125,7 +125,7 @@ async def test_a_computation_does_not_wait_behind_a_flood_of_another_kind() -> N
     current_caller.set(("127.0.0.1",))
     lanes = running_lanes()  # they last only while something refers to them
     flood = 20
-    may_end = threading.Semaphore(lanes.long_reads.share)
+    may_end = threading.Semaphore(0)
 
     def list_all(_: Throttle) -> None:
         may_end.acquire()
@@ -136,7 +136,10 @@ async def test_a_computation_does_not_wait_behind_a_flood_of_another_kind() -> N
     async with asyncio.TaskGroup() as group:
         for _ in range(flood):
             group.create_task(in_background(list_all))
+        login = group.create_task(in_background(log_in))
+        await asyncio.sleep(0)  # no list may end before the login is in the queue
+        may_end.release(lanes.long_reads.share)
         try:
-            await asyncio.wait_for(group.create_task(in_background(log_in)), 10)
+            await asyncio.wait_for(login, 10)
         finally:
             may_end.release(flood)
