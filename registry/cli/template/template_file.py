@@ -10,7 +10,7 @@ from registry.cli.template.cache import Cache
 from registry.cli.template.jinja_sandbox import Sandbox
 from registry.cli.template.queries import Instance, Node, Query, Service, configuration
 from registry.errors import RegistryError
-from registry.values.catalog import CRITICAL, PASSING, fold
+from registry.values.catalog import PASSING, WARNING, fold
 
 _SYNTAX: Final = """the syntax is Jinja's, as in {% for web in service("web") %}{{ web.port }}"""
 
@@ -68,11 +68,11 @@ class TemplateFile:
     # The functions of a template. registry/docs/templates.md describes them.
 
     def service(self, name: str, tag: str = "", passing_only: bool = False) -> list[Instance]:
-        unhealthy = (lambda status: status != PASSING) if passing_only else CRITICAL.__eq__
+        healthy = (PASSING,) if passing_only else (PASSING, WARNING)
         return [
             instance
             for instance in self._ask(Query("service", _name(name, "service")))
-            if (instance.fails_open or not unhealthy(instance.status)) and _has_tag(instance, tag)
+            if (instance.fails_open or instance.status in healthy) and _has_tag(instance, tag)
         ]
 
     def services(self, tag: str = "") -> list[Service]:
