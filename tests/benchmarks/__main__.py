@@ -1,4 +1,4 @@
-"""The registry beside a real Consul. `benchmarks.md` explains rows and columns."""
+"""The registry beside a real Consul. `benchmarks.md` explains the method, and --list the rows."""
 
 import argparse
 import os
@@ -19,6 +19,7 @@ import msgspec
 
 from benchmarks import aged, engines, etcd, picture, programs, scale, sizing, tables, wide
 from benchmarks.agents import Bench, Fleet
+from benchmarks.descriptions import describe
 from benchmarks.generator import generate
 from benchmarks.goals import REQUIRED
 from benchmarks.programs import Etcd, MissingProgram, Program
@@ -26,6 +27,8 @@ from benchmarks.results import Results, RowResult, Setting, merge
 from benchmarks.rows import FLOOR, NAMES, SCENES, Scene
 from benchmarks.runs import run_scene
 from benchmarks.wide import report as wide_report
+from benchmarks.wide.jobs import OTHER
+from benchmarks.wide.measure import Method
 
 BUILD = Path(__file__).resolve().parents[2] / "build"
 
@@ -39,7 +42,7 @@ def main(arguments: Sequence[str]) -> int:
     """Return 0, 1 if a row failed, or 2 if the run was impossible. A missed goal is no failure."""
     options = _parser().parse_args(arguments)
     if options.list:
-        print(*_selected(options), sep="\n")
+        _list(options)
         return 0
     try:
         results = merge([*map(_read, options.merge)]) if options.merge else _measure(options)
@@ -61,8 +64,13 @@ def _parser() -> argparse.ArgumentParser:
     add("--vs-etcd", default="etcd", metavar="COMMAND", help="the peer of the rows etcd_*")
     add("--only", type=_rows, default=_ALL, metavar="ROWS", help="such as main,required,put_*")
     add("--skip", type=_rows, default=[], metavar="ROWS")
-    add("--list", action="store_true", help="print the names of the rows")
-    add("--rounds", type=_at_least(1), default=1, help="of each row (1); the median counts")
+    add("--list", action="store_true", help="describe the selected rows and jobs")
+    add(
+        "--rounds",
+        type=_at_least(1),
+        default=1,
+        help="of each row (1), and least repetitions of a job",
+    )
     add("--required-rounds", type=_at_least(1), default=3, help="at least, of a required row (3)")
     add("--seconds", type=float, default=2.0, help="of one round (2)")
     add("--agents", type=_at_least(1), default=2000, help="of the row scale (2000)")
@@ -130,6 +138,16 @@ def _selected(options: argparse.Namespace) -> list[str]:
     return [name for name in _ALL if name in options.only and name not in options.skip]
 
 
+def _list(options: argparse.Namespace) -> None:
+    for name in (names := _selected(options)):
+        print(f"{name:30} {describe(name)}")
+    for world in wide.worlds_with(options.jobs) if wide.NAME in names else ():
+        for job in world.jobs:
+            about = [job.interface, f"{world.size:,} {world.unit}", job.kind]
+            about += [] if job.has_peer else ["no peer"]
+            print(f"  {world.name_of(job):42} {', '.join(it for it in about if it != OTHER)}")
+
+
 def _measure(options: argparse.Namespace) -> Results:
     """Run the selected rows. Writes the report after each one, so an interruption loses little."""
     ours = programs.the_registry(options.plugins)
@@ -188,8 +206,11 @@ def _measure(options: argparse.Namespace) -> Results:
             sides = {"ours": ours, "peer": peer}
             if options.before:
                 sides["before"] = Program(shlex.split(options.before), ours.environment)
-            how = {"seed": options.seed, "scale": options.size, "profiles": profiles}
-            results.wide = wide_report.run(wide.worlds_with(options.jobs), sides, bench, **how)
+            method = Method(options.seed, max(2, options.rounds), profiles)
+            worlds = wide.worlds_with(options.jobs)
+            for rows in wide_report.run(worlds, sides, bench, method, options.size):
+                results.wide += rows
+                _write(results, options.out)
             print("", wide_report.markdown(results.wide), sep="\n")
     print(f"The run took {time.monotonic() - start:.0f} s.")
     return results
@@ -225,7 +246,7 @@ def _publish(results: Results, page: Path) -> None:
     if jobs := tables.main_jobs(results):
         text = _with_section(text, "The main jobs", jobs)
     if results.wide:
-        text = _with_section(text, "Each feature, at two sizes", tables.wide_text(results))
+        text = _with_section(text, "Each feature, at two sizes", tables.wide_means(results))
     page.write_text(text, encoding="utf-8")
 
 

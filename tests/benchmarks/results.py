@@ -105,6 +105,12 @@ class Cost(Struct):
     peak_mib: float = 0
     error: str = ""
     wait_ms: float = 0  # the median time on the clock, for a job that is timed
+    write_ms: float = 0  # the part of `cpu_ms` that the job's write took
+    repeats: int = 0
+
+    @property
+    def read_ms(self) -> float:
+        return self.cpu_ms - self.write_ms
 
 
 class WideRow(Struct):
@@ -113,12 +119,13 @@ class WideRow(Struct):
     name: str
     interface: str
     size: str
+    kind: str
     costs: dict[str, list[Cost]] = {}
 
     def ratios(self, other: str) -> list[float]:
-        """The other program's CPU time divided by ours, at each size at which both have one."""
+        """The other program's CPU time divided by ours, at each size; 0 if one has failed."""
         pairs = zip(self.costs["ours"], self.costs.get(other, ()), strict=False)
-        return [it.cpu_ms / own.cpu_ms for own, it in pairs if own.cpu_ms and it.cpu_ms]
+        return [own.cpu_ms and it.cpu_ms / own.cpu_ms for own, it in pairs]
 
     @property
     def growth(self) -> float:
@@ -182,7 +189,7 @@ def ratios_of(rows: dict[str, RowResult]) -> dict[str, float]:
 def merge(parts: Sequence[Results]) -> Results:
     """Combine partial runs. If several have a row, it gets the rounds of all of them.
 
-    Of `scale`, `wide` and `sizing_*`, which have no rounds, the last run counts.
+    Of `scale`, `sizing_*` and each job of `wide`, which have no rounds, the last run counts.
     Raises ValueError if their settings differ.
     """
     dates = sorted({date for part in parts for date in part.dates})
@@ -202,7 +209,7 @@ def merge(parts: Sequence[Results]) -> Results:
         _add_rounds(merged.floor, part.floor)
         merged.sizing |= part.sizing
         merged.skipped |= part.skipped
-        merged.wide = part.wide or merged.wide
+        merged.wide = list({row.name: row for row in merged.wide + part.wide}.values())
         merged.scale = part.scale or merged.scale
     for name in (*merged.all_rows, *merged.sizing):
         merged.skipped.pop(name, None)

@@ -14,6 +14,7 @@ from benchmarks.wide import report as wide_report
 PICTURE = "benchmarks.svg"
 
 _COLUMNS = ("row", "ratio", "goal", "CPU, µs", "a second", "p99, ms", "MiB", "rounds")
+_WIDE_PAIRS = "Pairs are *usual size / ten times that*."
 _WRITTEN = "KiB written"
 _WIDTHS = (26, 7, 22, 23, 17, 15, 13, 6)
 _ENGINE_COLUMNS = ("row", "ratio", "CPU, µs", "a second", "p99, ms", "the engine's part of the CPU")
@@ -229,13 +230,13 @@ def markdown(results: Results) -> str:
     if results.scale:
         parts += ["### Many agents, without a peer", scale_text(results.scale)]
     if results.wide:
-        parts += ["### The wide benchmark", wide_text(results)]
+        parts += ["### The wide benchmark", _WIDE_PAIRS, wide_report.markdown(results.wide)]
     return "\n\n".join(parts) + "\n"
 
 
-def wide_text(results: Results) -> str:
-    note = "Pairs are *usual size / ten times that*. The worst ratio comes first."
-    return f"{note}\n\n{wide_report.markdown(results.wide)}\n"
+def wide_means(results: Results) -> str:
+    """Return the section "Each feature, at two sizes" of `benchmarks.md`."""
+    return f"{_WIDE_PAIRS}\n\n{wide_report.means(results.wide)}\n"
 
 
 def scale_text(scale: ScaleResult) -> str:

@@ -1,14 +1,15 @@
 """The wide benchmark: each feature through its interfaces, at a usual size and at ten times that.
 
 A *world* is a set of agents with generated data, and its *jobs* are what users do with that data.
-`site` measures, `report` prints, and each other module has worlds.
+`jobs` defines both, `site` and `connection` reach the agents, `measure` takes the figures, and
+`report` prints them. Each other module has worlds.
 """
 
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 
 from benchmarks.wide import access, catalog, directories, keys, releases, templates
-from benchmarks.wide.site import World
+from benchmarks.wide.jobs import World
 
 NAME = "wide"
 

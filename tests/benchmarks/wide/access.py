@@ -1,34 +1,43 @@
 """Tokens and policies."""
 
 from benchmarks import scenes
-from benchmarks.wide.site import Job, Site, World
+from benchmarks.wide.jobs import Job, World, after_write, reads
+from benchmarks.wide.site import Site
 
 #: The scene makes a policy for each of its applications.
 _POLICIES = len(scenes.TOKENS)
 
 
-def _token(site: Site) -> None:
-    policies = [{"Name": f"app{at}"} for at in site.rng.sample(range(_POLICIES), 2)]
-    site.put("/v1/acl/token", {"Description": site.text(20), "Policies": policies})
-
-
-def _policy(site: Site) -> None:
-    """Write a policy with a rule for every tenth token."""
-    names = (site.text(12) for _ in range(site.size // 10))
-    rules = "\n".join(f'key_prefix "{name}/" {{ policy = "read" }}' for name in names)
-    site.put("/v1/acl/policy", {"Name": f"large{next(site.turns)}", "Rules": rules})
+def _token(site: Site) -> dict[str, object]:
+    policies = [{"Name": f"app{at}"} for at in site.sample(range(_POLICIES), 2)]
+    return {"Description": site.text(20), "Policies": policies}
 
 
 def _fill(site: Site) -> None:
-    for _ in range(site.size):
-        _token(site)
+    created = site.put_all([("/v1/acl/token", _token(site)) for _ in range(site.size)])
+    site.rows = [f"/v1/acl/token/{token['AccessorID']}" for token in created]
+
+
+def _change(site: Site, count: int) -> None:
+    for path in site.sample(site.rows, count):
+        site.put(path, _token(site))
+
+
+def _rewrite(site: Site) -> None:
+    site.put_all([(path, _token(site)) for path in site.rows])
+
+
+def _add_policy(site: Site, rules: int) -> None:
+    names = (site.text(12) for _ in range(rules))
+    text = "\n".join(f'key_prefix "{name}/" {{ policy = "read" }}' for name in names)
+    site.put("/v1/acl/policy", {"Name": f"added{next(site.turns)}", "Rules": text})
 
 
 _JOBS = [
-    Job("tokens", "HTTP", lambda it: it.get("/v1/acl/tokens", it.size), _token),
-    Job("policies", "HTTP", lambda it: it.get("/v1/acl/policies", _POLICIES), _token),
-    Job("write_policy", "HTTP", _policy),
-    Job("list", "command", lambda it: it.command("acl", "token", "list"), _token),
+    *reads("tokens", lambda it: it.get("/v1/acl/tokens", it.size), _change, _rewrite),
+    after_write("policies", "HTTP", lambda it: it.get("/v1/acl/policies", _POLICIES), _add_policy),
+    Job("write_policy", "HTTP", lambda it: _add_policy(it, it.size // 10)),
+    after_write("list", "command", lambda it: it.command("acl", "token", "list"), _change),
 ]
 
 WORLDS = [World("acl", "tokens", 300, _fill, _JOBS, scenes.acl_server)]

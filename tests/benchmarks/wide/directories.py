@@ -6,7 +6,8 @@ from dataclasses import replace
 from benchmarks import scenes
 from benchmarks.agents import Fleet, poll
 from benchmarks.sides import Side
-from benchmarks.wide.site import JUDGED, Job, Site, World
+from benchmarks.wide.jobs import Action, Job, World
+from benchmarks.wide.site import JUDGED, Site
 
 _PLUGIN = """
 from pathlib import Path
@@ -57,18 +58,23 @@ def _fill(site: Site) -> None:
 
 def _edit(site: Site) -> None:
     """Consul needs a reload. The registry notices the file."""
-    _write(site, "config.d/s0", {"service": (service := _service(site, "s0"))})
+    name = f"s{site.rng.randrange(site.size)}"
+    tags = [site.text(8)]
+    _write(site, f"config.d/{name}", {"service": _service(site, name) | {"tags": tags}})
     if not site.side.fleet.program.arguments[-1].startswith("-plugin-dir"):
         site.put("/v1/agent/reload")
-    path = "/v1/agent/service/s0"
-    poll("the edit", lambda: site.side.front.get(path)["Tags"] == service["tags"], pause_s=0.1)
+
+    def is_edited() -> bool:
+        return bool(json.loads(site.get_bytes(f"/v1/agent/service/{name}"))["Tags"] == tags)
+
+    poll("the edit", is_edited, pause_s=0.1)
 
 
-def _services(verb: str):
+def _services(verb: str) -> Action:
     return lambda site: site.command("services", verb, "some.json")
 
 
-def _validate(path: str):
+def _validate(path: str) -> Action:
     return lambda site: site.command("validate", "config.json", path)
 
 
@@ -91,10 +97,10 @@ _JOBS = [
     Job("validate_one_file", "command", _validate("all.json")),
     # `check` of a small directory should cost no more than `validate` of a small file.
     Job("validate_small", "command", _validate("config.d/s0.json")),
-    Job("check_small", "command", _check, _write_application, has_peer=False),
+    Job("check_small", "command", _check, prepare=_write_application, has_peer=False),
     Job("local_services", "HTTP", lambda it: it.get("/v1/agent/services", it.size)),
     Job("local_checks", "HTTP", lambda it: it.get("/v1/agent/checks", it.size)),
-    Job("deregister_a_tenth", "command", _services("deregister"), _services("register")),
+    Job("deregister_a_tenth", "command", _services("deregister"), prepare=_services("register")),
     Job("register_a_tenth", "command", _services("register")),
 ]
 

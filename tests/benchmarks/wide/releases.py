@@ -1,12 +1,12 @@
 """The config server, which Consul lacks. Each world makes another part of a repository large."""
 
-from collections.abc import Callable
 from dataclasses import replace
 
 from benchmarks import scenes
 from benchmarks.agents import Fleet, poll
 from benchmarks.sides import Side
-from benchmarks.wide.site import Job, Site, World
+from benchmarks.wide.jobs import ONE_WRITE, Action, Job, World
+from benchmarks.wide.site import Site
 
 
 def _values(site: Site, count: int) -> str:
@@ -34,7 +34,7 @@ def _set(site: Site) -> None:
     site.put("/v1/release/apply", {"Set": [change], "Message": "Set"})
 
 
-def _repository(values: int = 100) -> Callable[[Site], None]:
+def _repository(values: int = 100) -> Action:
     def fill(site: Site) -> None:
         _write(site, "web/default.yaml", _values(site, values or site.size))
         _edit(site)
@@ -92,9 +92,17 @@ def _fill_release_dir(site: Site) -> None:
         _serve_edit(site, 120)
 
 
+def _after_set(name: str, interface: str, read: Action) -> Job:
+    return Job(name, interface, read, _set, kind=ONE_WRITE, has_peer=False)
+
+
 def _fetch(form: str) -> Job:
     path = f"/v1/appconfig/web?profile=p0&format={form}"
-    return Job(f"first_{form}", "HTTP", lambda it: it.side.front.get_bytes(path), _set, False)
+    return _after_set(form, "HTTP", lambda it: it.get_bytes(path))
+
+
+def _render(site: Site) -> None:
+    site.command("appconfig", "render", "-dir=repository", "-profile=p0", "web")
 
 
 _CONFIG = """
@@ -103,16 +111,20 @@ with SyncRegistry() as registry:
     assert registry.config("web", profile="p0").value["s0"]
 """
 
-_CHANGES = [Job("apply", "command", _apply, _edit, False), Job("set", "HTTP", _set, has_peer=False)]
+_CHANGES = [
+    Job("apply", "command", _apply, prepare=_edit, has_peer=False),
+    Job("set", "HTTP", _set, has_peer=False),
+]
 _FETCHES = [
     *map(_fetch, ("json", "yaml", "env")),
-    Job("config", "Python", lambda it: it.python(_CONFIG), _set, False),
+    _after_set("config", "Python", lambda it: it.run(it.python(_CONFIG))),
+    Job("render_dir", "command", _render, has_peer=False),
 ]
 _CHECK = Job(
     "check", "command", lambda it: it.command("release", "check", "repository"), has_peer=False
 )
 _EDIT = Job("edit_one", "directory", _serve_edit, has_peer=False)
-_LIST = Job("list", "HTTP", lambda it: it.get("/v1/release/applications", it.size), _set, False)
+_LIST = _after_set("list", "HTTP", lambda it: it.get("/v1/release/applications", it.size))
 
 WORLDS = [
     World("values", "values", 1000, _repository(0), _CHANGES + _FETCHES),

@@ -52,9 +52,12 @@ def test_the_first_step_of_a_growing_fleet(tmp_path: Path, monkeypatch: pytest.M
 
 def test_jobs_of_the_wide_benchmark(tmp_path):
     peer = shlex.join([sys.executable, "-m", "registry"])
-    short = ["--only=wide", "--jobs=sessions.list,values.set", "--size=0.02", "--network=127.15.96"]
+    jobs = ["keys.tree.watched", "keys.tree.scattered", "keys.tree.first", "values.set"]
+    short = ["--only=wide", f"--jobs={','.join(jobs)}", "--size=0.02", "--network=127.15.96"]
     assert main([*short, f"--vs={peer}", f"--out={tmp_path}"]) == 0
     rows = json.loads((tmp_path / "results.json").read_text())["wide"]
-    assert {row["name"] for row in rows} == {"sessions.list", "values.set"}
+    assert [row["name"] for row in rows] == jobs
     costs = [each for row in rows for both in row["costs"].values() for each in both]
-    assert [each["cpu_ms"] > 0 and each["peak_mib"] > 0 for each in costs] == [True] * 8
+    assert [each["cpu_ms"] > 0 and each["peak_mib"] > 0 for each in costs] == [True] * 16
+    writes = {row["name"] for row in rows if row["costs"]["ours"][0]["write_ms"]}
+    assert writes == {"keys.tree.scattered"}

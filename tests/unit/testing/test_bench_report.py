@@ -20,6 +20,7 @@ from benchmarks.results import (
     WideRow,
 )
 from benchmarks.rows import NAMES
+from benchmarks.wide.jobs import FIRST
 
 SETTING = Setting("registry 9", "Consul v8", "2 cores", ["yaml"], ["history"])
 BROKEN = Figures(cpu_us=1, error="<500>")
@@ -125,7 +126,7 @@ def test_the_page_gets_the_main_jobs_with_the_floor_and_the_wide_table(tmp_path:
     results.sizing = {"sizing_raft": {1500: step}}
     page = tmp_path / "benchmarks.md"
     costs = {"ours": [Cost(1, 9), Cost(4, 9)], "peer": [Cost(2, 9), Cost(2, 9)]}
-    results.wide = [WideRow("keys.tree", "HTTP", "5 keys", costs)]
+    results.wide = [WideRow("keys.tree", "HTTP", "5 keys", FIRST, costs)]
     titles = "The main jobs", "Each feature, at two sizes"
     page.write_text("".join(f"\n## {each}\n\nstale\n" for each in titles) + "\n## Next\n")
     part = saved(results, tmp_path / "a")
@@ -133,7 +134,9 @@ def test_the_page_gets_the_main_jobs_with_the_floor_and_the_wide_table(tmp_path:
     jobs, _, wide = page.read_text().partition(titles[1])
     rest = (tmp_path / "c" / "results.md").read_text()
     assert "stale" not in jobs + wide
-    assert "| `keys.tree` | HTTP | 5 keys | 2.00 / 0.50 |" in wide
+    assert "| a first read | 1 | 2.00 / 0.50 |" in wide
+    assert "| `keys.tree` | HTTP | 1.0 / 4.0 |  | 4.0 | 2.0 / 2.0 | 2.00 / 0.50 |" in rest
+    assert "| `keys` | 5 keys | 9 / 9 | 9 / 9 |" in rest
     assert wide.endswith("geometric mean is 1.00.\n\n## Next\n")
     assert "| Read one small key | `get_200k` | **0.50** | 0.30 to 0.90 | 20.0 / 10.0 |" in jobs
     assert "| `bare_get` | 100.00 | one round |" in jobs
@@ -161,13 +164,20 @@ def test_a_loss_is_as_long_as_the_inverse_win() -> None:
 
 def test_rows_are_chosen_by_patterns(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--list", "--only=required,put_c*", "--skip=*dns*,c*,pool_*,o*,get_*"]) == 0
-    assert capsys.readouterr().out.split() == [
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == [
         "list_folders",
         "put_cas",
         "release_5000",
         "lease_10000",
         "external_checks_2000",
     ]
+
+
+def test_the_list_describes_each_row_and_job(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--list"]) == 0
+    described = [line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines()]
+    assert [name for name, *text in described if not text] == []
+    assert ["keys.tree.first", "HTTP, 1,000 keys, a first read"] in described
 
 
 def test_without_consul_and_installer_the_error_says_what_to_do(

@@ -1,0 +1,81 @@
+"""What each row measures, for `--list`."""
+
+from fnmatch import fnmatchcase
+
+#: A row has the text of each entry with a pattern that matches its name.
+_TEXTS = {
+    "acl_*": "Over TLS, with 200 tokens that have a policy each.",
+    "client_*": "Through a client agent that starts at a follower of three servers.",
+    "leader_*": "Through a client agent. Only the leader's CPU time counts.",
+    "init_*": "Through a client agent. Our agents have the audit log of `registry init`.",
+    "etcd_*": "Beside one etcd, by gRPC with serializable reads, and without compression.",
+    "on_*": "Beside the registry on Raft. The engine is one local instance, and its time counts.",
+    "aged_*": "A server after many deletions (--aged-keys), beside a fresh one.",
+    "pool_*": "In a pool of simulated members (--members), while a bystander writes.",
+    "big_*": "With 50,000 instances.",
+    "bare_get": "A bare Starlette application takes the place of the registry.",
+    "acl_get,bare_get,client_get*,[ilo]*_get,*get_200k*,get_https*,get_new*": "Reads of any key.",
+    "*get_traced": "Reads of one key.",
+    "*get_same_bytes": "The control: reads of one key, without a trace header or gzip.",
+    "*get_tree_1*": "First reads of trees with that many keys.",
+    "*get_tree_changed": "A write, and a read of its tree of 1,000 keys.",
+    "*get_*kb": "Reads of large values.",
+    "*put,*put_traced,*put_paced,*put_lone": "Writes of new values.",
+    "*put_*kb": "Writes of large values.",
+    "*put_cas": "A read, and a write with ?cas.",
+    "*txn*": "Transactions that write several keys.",
+    "list_folders": "A write, and ?keys&separator=/ over 100,000 keys in 1,000 directories.",
+    "list_names": "A key is added, changed or deleted, and ?keys lists 100,000 keys.",
+    "cli_kv_get": "The CPU time is that of one run of the command line.",
+    "health_1000": "Reads of a service with 1,000 instances, each after a change.",
+    "health_[!1]*,acl_health,[cil]*_health*": "Reads of 100 services with 30 instances.",
+    "*_busy": "Meanwhile, 50 checks a second change.",
+    "*dns_a_*": "A questions without EDNS, for services with that many instances.",
+    "*dns_srv_*": "SRV questions with EDNS, for services with that many instances.",
+    "*dns_use_cache": "DNS questions with dns_config.use_cache.",
+    "*_renew": "Renewals of 2,000 sessions.",
+    "*_lock": "Eight sessions contend for one lock.",
+    "leader_register,big_register": "Registrations of instances.",
+    "agent_start": "The start of a client agent, until a write through it succeeds.",
+    "dev_start": "The start of `agent -dev`, until a write succeeds.",
+    "idle_*": "No requests. An operation is one second.",
+    "outage_*": "All servers are killed, and a client agent must respond from its cache.",
+    "check_http_*,check_tcp_*,check_script_*": "That many checks, at intervals of 1 to 10 s.",
+    "check_*_1s": "Here all intervals are 1 s.",
+    "check_ttl_500": "500 updates of TTL checks a second.",
+    "external_checks_2000": "Two probers run 2,000 HTTP checks. Consul's agents run their own.",
+    "watch_keys": "2,000 watchers have a key each, and 200 keys a second change.",
+    "watch_[!k]*,client_watch": "Blocking reads while instances change, for each response.",
+    "*open_*": "Requests arrive at a multiple of the capacity. The row has no ratio.",
+    "*open_?x*": "They are transactions of 64 keys.",
+    "open_*_fifth,open_[a-z]*": "The leader gets a fifth of a core.",
+    "lease_10000": "10,000 leased instances renew every 30 s. Consul renews sessions.",
+    "release_5000": "A release reaches 5,000 clients. With Consul, they watch a tree of keys.",
+    "release_values_10000": "A release changes 10,000 values. Consul gets transactions.",
+    "pool_join": "The last 1,000 members join through the leader within 20 s.",
+    "pool_death": "500 members are reported dead within 5 s.",
+    "pool_return": "500 dead members join again within 5 s.",
+    "pool_push_pull*": "Members send the leader their whole state; with lzw, compressed.",
+    "pool_real_joins": "A real client agent and a Serf agent start, and must list all members.",
+    "pool_idle_client": "One second of a client agent that only gossips.",
+    "pool_early_client": "One second of a client agent that joined before the pool grew.",
+    "pool_rpc": "1,000 members also make a client agent's calls. The row has no peer.",
+    "big_*_cold,big_state_any,big_ui_services": "First reads.",
+    "big_health_no_gzip": "Reads of random services, without gzip.",
+    "big_nodes,big_services,big_state_critical": "A whole list after a change.",
+    "big_snapshot_*": "A snapshot is saved or restored.",
+    "big_restart": "A start after kill -9.",
+    "*_paced,*_lone": "The pace is 50 to 500 a second, so that few requests share work.",
+    "*new_conn": "Each request has a new connection.",
+    "sizing_*": "A simulated fleet grows until the leader uses half of a core.",
+    "scale": "Changes reach many simulated agents (--agents, --instances). The row has no peer.",
+    "wide": "Each feature through its interfaces, at two sizes. --jobs selects among these jobs:",
+}
+
+
+def describe(row: str) -> str:
+    return " ".join(
+        text
+        for patterns, text in _TEXTS.items()
+        if any(fnmatchcase(row, pattern) for pattern in patterns.split(","))
+    )
