@@ -1,4 +1,4 @@
-"""The id of this node (compatibility.md, section 10).
+"""The id of this node.
 
 A client agent stores its id in the file `node-id` of the data directory. A server stores its id in
 its store, because its Raft votes and acknowledgements are tied to that id. The file of a server is

@@ -2,7 +2,6 @@
 
 `registry reload`, SIGHUP, `PUT /v1/agent/reload` and edited files all use this. Reading and
 validating run in a thread; `registry.agent.files` decides what applies if a file is faulty.
-Source: compatibility.md, section 4.3.
 """
 
 import asyncio

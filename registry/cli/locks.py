@@ -4,7 +4,7 @@ A lock is one key, `PREFIX/.lock`, that is acquired with a session. A semaphore 
 containing a JSON list of holders that is changed by check-and-set. Each contender also has a key
 with its session. A holder whose key has lost its session counts as dead, and its place is free
 after the lock delay of that key. The flags of the key distinguish locks and semaphores. Source:
-Consul's guides on leader election and semaphores; flags and names: compatibility.md, section 11.
+Consul's guides on leader election and semaphores.
 """
 
 import base64

@@ -18,12 +18,13 @@ REFERENCES = {
     "commands.md": "registry.cli.reference",
     "hooks.md": "registry.app.reference.hooks",
     "http-api.md": "registry.app.reference.http_api",
+    "limits.md": "registry.app.reference.limits",
     "metrics.md": "registry.app.reference.metrics",
     "settings.md": "registry.app.reference.settings",
 }
 
 #: Matches the line between the introduction of a reference page and its short form.
-DIVIDER = re.compile(r"^\*Generated from the code: .*\*$", re.MULTILINE)
+DIVIDER = re.compile(r"^\*Generated from .*\*$", re.MULTILINE)
 #: Matches HTML comments, which are notes for the tests. A terminal would show them.
 _COMMENT = re.compile(r"^ *<!--.*-->\n", re.MULTILINE)
 

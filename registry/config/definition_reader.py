@@ -1,7 +1,7 @@
 """Reads definitions of services, checks and watches from files and from HTTP bodies.
 
 - Files use snake_case; upper and lower case are equal, underscores are significant. Checks also
-  accept a few old CamelCase names (compatibility.md, sections 4.1, 4.6, 4.7). Durations are text
+  accept a few old CamelCase names (definitions.md). Durations are text
   with a unit.
 - HTTP bodies use CamelCase, compared without case as in Go, and those snake_case names that the API
   has always accepted. Durations are text or numbers of nanoseconds.
@@ -248,7 +248,7 @@ def read_watch(
     """Return the watch that `mapping` defines in a file. Raises `InvalidKey` if it is invalid.
 
     `handlers` are the keys of watch handlers from plugins. Unlike services and checks, watches are
-    validated here, because the known members depend on the type (compatibility.md, section 4.8).
+    validated here, because the known members depend on the type (definitions.md).
     """
     given = {name.casefold(): value for name, value in FILE.read("object", mapping, where).items()}
     kind = FILE.read("string", given.pop("type", ""), f"{where}.type")

@@ -1,6 +1,6 @@
 """Validates definitions of services and checks, both from files and from HTTP.
 
-The error texts are those of the API (compatibility.md, sections 1.5, 4.6, 4.7).
+The error texts are those of the API.
 `DefinitionRefused.status` is the HTTP status for an error; for files, the file and key precede the
 text.
 """

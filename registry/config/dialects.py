@@ -137,7 +137,7 @@ def _float(value: Any, path: str) -> float:
 
 
 def _duration(value: Any, path: str) -> int:
-    """Parse "10s" to nanoseconds. A bare number is rejected (compatibility.md, section 4.1)."""
+    """Parse "10s" to nanoseconds. A bare number is rejected."""
     if value != "0" and re.fullmatch(r"[0-9]{1,19}(\.[0-9]{1,9})?", str(value)):
         # A very large number was copied from the HTTP API, which counts nanoseconds.
         seconds = value if float(value) < SECOND else round(float(value) / SECOND)

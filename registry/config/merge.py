@@ -1,7 +1,7 @@
 """Merges the keys of several sources, and converts the result to typed values.
 
 A later scalar replaces an earlier one, lists are concatenated, maps and objects are merged by
-member (compatibility.md, section 4.1).
+member (definitions.md).
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""Rules for combinations of keys (compatibility.md, section 4.1), and warnings.
+"""Rules for combinations of keys, and warnings.
 
 A rule yields the key to change and the error; only its first error is reported. A warning concerns
 a configuration that is valid but unwise.

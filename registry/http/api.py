@@ -278,7 +278,7 @@ class Routes:
     """The routes of one group of endpoints, such as `/v1/kv/`: pattern -> method -> route.
 
     A pattern is an exact path, or a prefix that ends in "/". The rest of the path then becomes
-    `request.argument`, percent-decoded but otherwise unchanged (compatibility.md, section 1.1). The
+    `request.argument`, percent-decoded but otherwise unchanged. The
     longest matching pattern wins. Every route has an `Operation` for each form of its path;
     `/v1/openapi.json` is made from them.
     """

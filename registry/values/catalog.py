@@ -250,7 +250,7 @@ class InstanceHealth(msgspec.Struct, frozen=True, gc=False):
 
 #: The most pairs in the metadata of a node or service.
 META_PAIRS_MAX = 64
-#: Further limits of metadata (compatibility.md, section 9).
+#: Further limits of metadata.
 META_KEY_LENGTH_MAX = 128
 META_VALUE_LENGTH_MAX = 512
 META_RESERVED_PREFIX = "consul-"

@@ -12,7 +12,7 @@ from registry.values.sizes.limits import CHECK_NAME
 
 
 class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The target, kind and times of a check (compatibility.md, section 4.7).
+    """The target, kind and times of a check (definitions.md).
 
     A valid check has exactly one kind.
     """
@@ -58,7 +58,7 @@ class CheckDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
 
 
 class ServiceDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One service instance on this node (compatibility.md, section 4.6)."""
+    """One service instance on this node (definitions.md)."""
 
     id: str = ""  # "": same as the name
     name: str
@@ -86,7 +86,7 @@ CONFIGURATION_KEYS = "_appconfig/"
 
 
 class WatchDefinition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What to watch, and the handler to call (compatibility.md, section 4.8).
+    """What to watch, and the handler to call (definitions.md).
 
     `type` is the kind of watch, such as "key" or "service". The fields up to `filter` are its
     parameters.

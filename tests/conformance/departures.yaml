@@ -1,7 +1,7 @@
 # Where the registry answers otherwise than a recording, on purpose.
 #
-# `what` and `why` are a row of "Departures on purpose" in compatibility.md, word for
-# word. `cases` names each case, and in it the steps by the numbers that a failing replay prints.
+# `what` and `why` become a row of "Departures on purpose" in compatibility.md.
+# `cases` names each case, and in it the steps by the numbers that a failing replay prints.
 # The keys given for a step replace the recorded ones; the other keys and steps still count.
 # `adds` is for a new field in many answers: in the steps whose request matches `to`, each expected
 # object that has the field `beside` also has `fields`. `if_it_is` asks for one value of `beside`.

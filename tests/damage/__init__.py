@@ -1,1 +1,1 @@
-"""Damages each kind of file of stopped agents (operations.md, "Damaged files")."""
+"""Damages each kind of file of stopped agents (operations.md, "Corrupt files")."""

@@ -13,6 +13,7 @@ import yaml
 from registry.cli.container import command_line
 from registry.testing.process import wait_until
 from support.network.netns import NamespaceNetwork, unavailable_reason
+from tools.docs.blocks import blocks
 from tools.docs.manual import DOCS
 from tools.docs.terminal import steps, terminal
 from tools.releases.requirements import REPOSITORY
@@ -80,6 +81,18 @@ def containers(tmp_path: Path) -> Iterator[Containers]:
 
 @pytest.mark.essential
 def test_a_reader_can_follow_the_page(containers: Containers, tmp_path: Path) -> None:
+    follow_with(containers, (DOCS / "docker-compose.md").read_text(), tmp_path)
+
+
+def test_a_reader_can_start_the_cluster_of_the_readme(
+    containers: Containers, tmp_path: Path
+) -> None:
+    readme = blocks((REPOSITORY / "README.md").read_text())
+    (block,) = (each for each in readme if "docker compose" in each.text)
+    follow_with(containers, f"<!-- repeat: gossip -->\n```console\n{block.text}```", tmp_path)
+
+
+def follow_with(containers: Containers, text: str, tmp_path: Path) -> None:
     def dns_lists_the_servers() -> bool:
         question = "dig +short @10.83.0.4 -p 8600 consul.service.consul"
         addresses = containers.run("node1", *question.split()).stdout.split()
@@ -87,7 +100,7 @@ def test_a_reader_can_follow_the_page(containers: Containers, tmp_path: Path) ->
 
     (tmp_path / EXAMPLE).mkdir(parents=True)
     with terminal(tmp_path, {}) as reader:
-        for step in steps((DOCS / "docker-compose.md").read_text()):
+        for step in steps(text):
             match shlex.split(step.command):
                 case ["docker", "compose", "up", "-d", "--wait"]:
                     containers.up()

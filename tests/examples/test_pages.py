@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from support.platforms.client_packages import need
+from tools.docs.blocks import blocks
 from tools.docs.manual import DOCS
 from tools.docs.terminal import FOLLOWED, SHELLS, Step, copy_demo, follow, steps
 from tools.releases.requirements import REPOSITORY
@@ -90,7 +91,8 @@ def test_the_commands_in_the_sentences_of_the_readme_work(tmp_path: Path) -> Non
 def test_each_command_of_the_readme_is_typed() -> None:
     text = README.read_text()
     typed = "\n".join(step.command for step in steps(text + IN_SENTENCES))
-    named = re.findall(r"(?m)^\$ (.*)", text)
+    own = (each for each in blocks(text) if "run by" not in each.marks)  # test_compose.py
+    named = re.findall(r"(?m)^\$ (.*)", "".join(each.text for each in own))
     named += re.findall(r"`((?:make|registry|pip|curl) [^`]*)`", text)
     assert [each for each in named if each not in typed] == ["make test"]  # which runs this test
 

@@ -63,7 +63,7 @@ def test_a_secret_survives_the_rotation_of_all_keys(hosts: Installation) -> None
     desk, web = hosts.desk, hosts["web-1"]
     hosts.admin("mkdir -p config/web; echo pool: 1 >config/web/default.yaml")
     hosts.admin("registry release apply -m=first config")
-    desk.follow(recipe("set-secret"))
+    hosts.admin("printf %s hunter2 | registry release set web -secret db.password=-")
     token = hosts.token_for("web", recipe("application-policy").text)
     read = f"curl -fsS -H 'X-Consul-Token: {token}' 127.0.0.1:8500/v1/appconfig/web?profile=prod"
     web.wait_for(read, "hunter2")

@@ -408,8 +408,24 @@ def test_a_call_is_retried_on_a_second_instance(agent: Client, port: int) -> Non
 
 MORE_TESTS = """
 import pytest
+from fastapi.testclient import TestClient
+from fastapi_app import app
 from registry_agent_client import ConfigRejected
 from registry_setup import config, registry
+from tasks import greet
+
+def test_django(local_registry, client, db):
+    local_registry.set_config("web", {"greeting": "hi"})
+    assert client.get("/").json()["greeting"] == "hi"
+
+def test_celery(local_registry):
+    local_registry.set_config("web", {"greeting": "hi"})
+    assert greet() == "hi"
+
+def test_fastapi(local_registry):
+    with TestClient(app) as client:
+        local_registry.set_config("web", {"greeting": "hi"})
+        assert client.get("/").json()["greeting"] == "hi"
 
 @pytest.mark.parametrize("greeting", ["hi", "hello", "hi"])
 def test_nothing_is_left_of_the_test_before(local_registry, greeting):

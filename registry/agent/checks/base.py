@@ -27,7 +27,7 @@ from registry.state.topics import Waiter
 from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import format_duration
 
-#: Default time limits of a run (compatibility.md, section 9).
+#: Default time limits of a run.
 SCRIPT_TIMEOUT_NS = 30_000_000_000
 TIMEOUT_NS = 10_000_000_000
 

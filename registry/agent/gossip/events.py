@@ -1,7 +1,7 @@
 """User events: sends them to all agents, stores the last 256, and wakes waiting readers.
 
 A list of events has no Raft index. Its index is made from the id of the last event, so it can only
-be compared for equality (compatibility.md, section 1.1).
+be compared for equality.
 
 The event `NAME` of the HTTP API is the gossip event `consul:event:NAME`; its payload is a map in
 MessagePack. The pool also delivers an event to its sender. That agent therefore stores the event

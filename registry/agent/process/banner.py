@@ -1,4 +1,4 @@
-"""The text that an agent prints on standard output when it starts (compatibility.md, section 3)."""
+"""The text that an agent prints on standard output when it starts."""
 
 from registry import __version__
 from registry.config.encryption import dials_only_tls, encrypts_gossip, requires_certificates

@@ -1,4 +1,4 @@
-"""Log lines in Consul's format (compatibility.md, section 8), log files, and live views of the log.
+"""Log lines in Consul's format, log files, and live views of the log.
 
     2026-01-02T03:04:05.678Z [INFO]  agent: Synced service: service=web
 

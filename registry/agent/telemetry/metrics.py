@@ -1,6 +1,6 @@
 """Metrics of this agent: gauges, counters and timers, in intervals of 10 seconds.
 
-Intervals are kept for a minute (compatibility.md, section 7). Names are given without a prefix:
+Intervals are kept for a minute. Names are given without a prefix:
 `Metrics` adds `consul.`. Gauges are stored without the host name, because not every output has it.
 Keep a `Meter` for frequent values: after the lookup each value costs only a few additions.
 """

@@ -4,7 +4,7 @@
 
 The language is that of Go's templates (`language.py`) with the functions of go-sockaddr
 (`functions.py`). A template must choose the address that Consul chooses, so the results follow that
-library also where it contradicts its manual. `compatibility.md` lists these cases.
+library also where it contradicts its manual. `definitions.md` lists these cases.
 
 All functions work on a list of `Interface`; only `host_interfaces` reads the machine.
 """

@@ -16,5 +16,5 @@ results, and returns the reply. The other modules:
     endpoints    the explanation over HTTP, for `registry why`
     plugin       adds the server to an agent, as a front end
 
-compatibility.md, section 5, has the forms of names, the records and the limits.
+dns.md has the forms of names, the records and the limits.
 """

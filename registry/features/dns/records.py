@@ -1,4 +1,4 @@
-"""Makes DNS records from nodes and service instances (compatibility.md, section 5.2).
+"""Makes DNS records from nodes and service instances (dns.md).
 
 Records and names are in wire format, so a response only has to join them.
 """

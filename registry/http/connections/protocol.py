@@ -112,7 +112,7 @@ class LimitedProtocol(HttpToolsProtocol):
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        """Cancel the handler: a query must not outlive its client (compatibility.md, 1.1)."""
+        """Cancel the handler: a query must not outlive its client."""
         super().connection_lost(exc)
         self._memory.release_response()
         self._abandon_requests()

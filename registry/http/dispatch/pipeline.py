@@ -1,6 +1,6 @@
 """The request pipeline: rules that apply to every request before its handler and to every response.
 
-`RequestPipeline` applies the rules of compatibility.md, section 1.1, in the order that clients can
+`RequestPipeline` applies Consul's rules for all endpoints, in the order that clients can
 observe: unprintable paths, redirects, unknown paths, invalid query strings, blocked endpoints,
 OPTIONS, methods, restricted writers, then the handler.
 
@@ -158,7 +158,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
                 return message["body"], message.get("more_body", False)
         text = (
             f"Request body({size} bytes) too large, max size: {limit} bytes. "
-            "Send less; `registry docs compatibility` lists the limits in section 9."
+            "Send less; `registry docs limits` lists the limits."
         )
         raise HttpError(413, text)
 

@@ -1,4 +1,4 @@
-"""Finds the endpoint for a path, with Consul's rules for paths (compatibility.md, section 1.1).
+"""Finds the endpoint for a path, with Consul's rules for paths.
 
 A pattern is an exact path, or a prefix that ends in "/"; the longest match wins. In the API, the
 rest of the path is a name and is never normalized: `a//b` and `a/../b` are names like any other.

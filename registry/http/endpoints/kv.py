@@ -1,4 +1,4 @@
-"""`/v1/kv/`: keys and values (compatibility.md, section 1.2).
+"""`/v1/kv/`: keys and values.
 
 Reading one key is the most frequent request, so its JSON is formatted directly from the entry,
 without a dictionary.

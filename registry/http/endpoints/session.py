@@ -1,4 +1,4 @@
-"""`/v1/session/`: creates, destroys, renews and lists sessions (compatibility.md, section 1.4)."""
+"""`/v1/session/`: creates, destroys, renews and lists sessions (api-conventions.md)."""
 
 from functools import partial
 from math import isfinite

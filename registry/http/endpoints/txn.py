@@ -1,4 +1,4 @@
-"""`/v1/txn`: transactions of several operations (compatibility.md, section 1.3)."""
+"""`/v1/txn`: transactions of several operations (api-conventions.md)."""
 
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,6 @@
 """The headers of `?cached`, and the cached reads that have no view.
 
-`registry.http.cache.responder` answers cached reads that have a view. compatibility.md, section
-1.1, has the rules.
+`registry.http.cache.responder` answers cached reads that have a view.
 """
 
 import math

@@ -1,6 +1,6 @@
 """Parameters that several operations share, and the parsers of their values.
 
-The error texts are Consul's (compatibility.md, section 1.1).
+The error texts are Consul's.
 """
 
 from datetime import datetime, timedelta

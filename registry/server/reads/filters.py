@@ -1,4 +1,4 @@
-"""The expressions of `?filter=` and of binding rules (compatibility.md, section 1.12).
+"""The expressions of `?filter=` and of binding rules (api-conventions.md).
 
     Service.Port == 80 and (Node.Meta.os == linux or "v1" in Service.Tags) and not Checks is empty
 

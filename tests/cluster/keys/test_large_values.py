@@ -1,7 +1,7 @@
 """KV values of the largest size, in a cluster of real agents with raised limits.
 
 The tests run alone. On a machine that cannot move such a value within seconds, a write that waits
-for another is refused, and heartbeats that wait behind it come too late (compatibility.md).
+for another is refused, and heartbeats that wait behind it come too late (limits.md).
 """
 
 import base64

@@ -1,4 +1,4 @@
-"""Decides what rules allow, as compatibility.md describes them and without `registry.acl`."""
+"""Decides what rules allow, as permissions.md describes them and without `registry.acl`."""
 
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -18,6 +18,7 @@ from registry.http.openapi import forms_of
 from registry.testing.command_line import RunCommand
 from support.http_api.endpoints import TABLES
 from tools.docs.summaries import summary
+from tools.docs.tables import TABLES as FROM_TESTS
 
 
 @cache
@@ -115,12 +116,12 @@ def test_the_command_prints_the_generated_part(cli: RunCommand, name: str) -> No
     assert len(shown.splitlines()) > 50
 
 
-@pytest.mark.parametrize("name", REFERENCES)
+@pytest.mark.parametrize("name", [*REFERENCES, *FROM_TESTS])
 def test_the_short_form_in_the_file_is_current(name: str, pytestconfig: pytest.Config) -> None:
     file = DIRECTORY / name
     text = file.read_text()
     (divider,) = DIVIDER.finditer(text)
-    short = summary(name)
+    short = FROM_TESTS[name]() if name in FROM_TESTS else summary(name)
     assert len(short.splitlines()) > 30
     expected = f"{text[: divider.end()]}\n\n{short}\n"
     if pytestconfig.getoption("--rewrite"):

@@ -3,9 +3,7 @@
 import asyncio
 import json
 import logging
-import re
 from collections.abc import Callable
-from importlib.resources import files
 from typing import Any
 
 import pytest
@@ -32,14 +30,6 @@ pytestmark = pytest.mark.agent(acl={})
 async def sent(agent: Guarded, method: str, shape: Shape) -> tuple[int, bytes]:
     address = "127.0.0.1", agent.http.base_url.port or 0
     return await asyncio.to_thread(send, address, method, shape)
-
-
-def test_the_document_has_the_same_table() -> None:
-    text = files("registry").joinpath("docs/contributors/compatibility.md").read_text("utf-8")
-    section = text.partition("## 9.1 Sizes")[2].partition("\n#")[0]
-    rows = re.findall(r"^\| ([^|]+) \| ([\d,]+) ([^|]+) \|", section, re.MULTILINE)
-    documented = [(subject, int(most.replace(",", "")), unit) for subject, most, unit in rows]
-    assert documented == list(limits.LIMITS)
 
 
 #: For each limit of a service: its value, and the fields of a service with that size.

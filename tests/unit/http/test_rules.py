@@ -1,4 +1,4 @@
-"""Rules that apply to every endpoint (compatibility.md, section 1.1)."""
+"""Rules that apply to every endpoint."""
 
 import gzip
 import json

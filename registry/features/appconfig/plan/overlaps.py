@@ -1,6 +1,6 @@
 """Decides what a release does to the unfinished releases of its application, and they to it.
 
-The rules are those of "Two changes at once" in `registry/docs/rollouts.md`.
+The rules are those of "Concurrent changes" in `registry/docs/rollouts.md`.
 """
 
 from msgspec.structs import replace

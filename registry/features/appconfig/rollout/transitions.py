@@ -11,7 +11,6 @@ logger = logging.getLogger("registry.appconfig")
 _FIRST: Final = (State.WAITING, State.RUNNING, State.APPLIED, State.UNTRIED, State.ABORTED)
 
 #: A state, or None for a new rollout -> the states that may follow. The other states are final.
-#: `registry/docs/config-reference.md` has the same table.
 TRANSITIONS: Final[dict[State | None, tuple[State, ...]]] = {
     None: _FIRST,
     State.WAITING: (*_FIRST, State.REPLACED),

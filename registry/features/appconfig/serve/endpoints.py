@@ -118,8 +118,8 @@ _FORMAT: Final = Parameter(
 _BAD_FILE: Final = ErrorResponse(400, "invalid file name: use up to … printable characters")
 _FILE: Final = Parameter(
     "file",
-    "Return this file as it was released. A file of settings must be one that the profiles select, "
-    "and needs read on all of `config/APP/`.",
+    "Return this whole file as it was released. A file of settings or a schema is not served by "
+    "name: the status is 422, and the error says how to make it a whole file.",
     errors=(_BAD_FILE,),
 )
 _FLAT: Final = QueryFlag(
@@ -209,8 +209,8 @@ async def configuration(request: ApiRequest) -> ApiResponse:
 
     It is merged from the released files and the application's overrides. The status is 422 if the
     requested format cannot express the configuration, if a needed file is broken and has no earlier
-    valid version, if a value that the schema requires is missing, or if a change of the requested
-    file would not count for these profiles. The header `X-Registry-Warning` names profiles that
+    valid version, if a value that the schema requires is missing, or if the requested file is not
+    a whole file. The header `X-Registry-Warning` names profiles that
     select nothing. `X-Registry-Applied` confirms `subtree` and `env-separator`, which agents before
     0.16 ignore.
     """

@@ -50,7 +50,7 @@ _SHARED = (
     "serf/remote.snapshot",
 )
 
-#: The files that only the registry uses (compatibility.md, section 10). They are listed by name,
+#: The files that only the registry uses. They are listed by name,
 #: because the directory may also contain the user's files.
 _OWN = (
     "auto_encrypt",

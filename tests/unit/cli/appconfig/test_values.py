@@ -2,8 +2,6 @@
 
 import json
 import os
-import re
-import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -12,7 +10,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-import registry
 from registry.cli.main import main
 from support.access.guarded import ROOT, GuardedThread, guarded_thread
 from support.leaks.cluster import new_key, write_keys
@@ -152,15 +149,6 @@ def test_a_name_that_no_value_fills_is_named(run: Run) -> None:
     assert "DB__HOST" in unfilled[0]
     assert "did you mean DB_HOST?" in unfilled[0]
     assert "CACHE_*" in unfilled[1]
-
-
-def test_the_manuals_nested_model_reads_the_variables(run: Run) -> None:
-    pytest.importorskip("pydantic_settings")
-    page = (Path(registry.__file__).parent / "docs" / "python.md").read_text()
-    (code,) = re.findall(r"(?s)# nested_settings.py\n(.*?)```", page)
-    (options,) = re.findall(r"exec shop (.*) python nested_settings.py", page)
-    words = "-profile=nested", *shlex.split(options), sys.executable, "-c", code
-    assert run("exec", *words)[:2] == (0, "host='db1' pool=Pool(max_size=7) limit=None\n")
 
 
 def test_a_subtree_in_variables_and_in_a_file(run: Run) -> None:

@@ -1,4 +1,4 @@
-"""Two changes at once. The canary never confirms a release, so each test decides its fate."""
+"""Concurrent changes. The canary never confirms a release, so each test decides its fate."""
 
 from typing import Any
 

@@ -1,7 +1,6 @@
 """Releases in the replicated state: their objects, their refusals, and their bounds."""
 
 import random
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -16,7 +15,6 @@ from registry.features.appconfig.rollout.storage import (
     ROLLOUTS,
     get_rollout,
 )
-from registry.features.appconfig.rollout.transitions import TRANSITIONS
 from registry.features.appconfig.serve.sources_query import ReadSources
 from registry.features.appconfig.serve.status import ReleaseStatus
 from registry.features.appconfig.store import retention
@@ -60,13 +58,6 @@ def numbered(count: int, value: int = 0) -> dict[str, Any]:
 
 def object_count(replica: Replica) -> int:
     return len(list(OBJECTS.scan(replica.machine.reader)))
-
-
-def test_the_manual_has_the_table_of_states() -> None:
-    page = (Path(__file__).parents[5] / "registry/docs/config-reference.md").read_text()
-    for old, following in TRANSITIONS.items():
-        names = ", ".join(f"`{each}`" for each in following if each is not old)
-        assert f"| {f'`{old}`' if old else 'a new release'} | {names} |" in page
 
 
 def test_an_illegal_transition_is_only_logged(illegal_transitions: Mock) -> None:
