@@ -38,6 +38,9 @@ START_GAP_S, START_WAIT_S_MAX = 0.004, 10.0
 #: Runs begin at multiples of this time, so that the process wakes once for several runs. A wake-up
 #: costs as much as a probe.
 TICK_S = 1 / 16
+#: A pause between two runs of at least `LONG_PAUSE_S` has a coarser tick, and moves by up to 5 %.
+#: First runs keep the fine tick, which preserves their spacing.
+LONG_PAUSE_S, LONG_TICK_S = 5.0, 0.5
 #: A check starts in a crowd if `CROWD_SIZE` other checks have started within `CROWD_S` before it.
 CROWD_SIZE = 3
 CROWD_S = 3.0
@@ -154,15 +157,16 @@ async def run_check(
     timeout_ns = timeout_of(definition)
     was_slow = False
     has_failed = False
+    tick_s = TICK_S
     while True:
-        due = await _until_due(check, pause_s, clock)
+        due = await _until_due(check, pause_s, tick_s, clock)
         async with turn or nullcontext():
             began = clock.monotonic()
             result, was_slow = await probes.run(
                 runner, definition.id, timeout_ns, began - due, was_slow, has_failed=has_failed
             )
         if result is None:
-            pause_s = OVERLOAD_RETRY_S * rng.uniform(0.5, 1.5)
+            pause_s, tick_s = OVERLOAD_RETRY_S * rng.uniform(0.5, 1.5), TICK_S
             continue
         result, has_failed = _without_credentials(result, definition), result.status == CRITICAL
         logger.debug("Check status updated: check=%s status=%s", definition.id, result.status)
@@ -180,10 +184,11 @@ async def run_check(
         progress.ran_at = clock.monotonic() - head_start_s
         ran(counters != (progress.successes, progress.failures))
         pause_s = interval_s - head_start_s
+        tick_s = LONG_TICK_S if pause_s >= LONG_PAUSE_S else TICK_S
         head_start_s = 0.0
 
 
-async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:
+async def _until_due(check: LocalCheck, pause_s: float, tick_s: float, clock: Clock) -> float:
     """Wait for the next run, and return the time at which it was due.
 
     If a run ahead of schedule was requested (`wanted_since`), it is repeated with growing pauses
@@ -193,11 +198,10 @@ async def _until_due(check: LocalCheck, pause_s: float, clock: Clock) -> float:
     start = clock.monotonic()
     wakeup = check.wakeup = Wakeup(clock)
     while True:
-        due = start + pause_s
+        due = round((start + pause_s) / tick_s) * tick_s
         if (since := check.wanted_since) is not None:
             early_s = RESTART_RUN_S if check.excuse else max(EARLY_RUN_S, (start - since) / 4)
-            due = min(due, max(start, since) + early_s)
-        due = round(due / TICK_S) * TICK_S
+            due = min(due, round((max(start, since) + early_s) / TICK_S) * TICK_S)
         if not await wakeup.wait(max(0.0, due - clock.monotonic())):
             return due
 

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
@@ -84,6 +84,29 @@ async def test_runs_at_its_interval() -> None:
         await clock.advance(30)
         assert runner.runs == 4
     assert reported == [PASS] * 4
+
+
+@pytest.mark.parametrize(("interval_s", "wakeups_a_second"), [(1, 16), (4, 16), (5, 2), (10, 2)])
+async def test_checks_share_their_wakeups_and_keep_their_interval(
+    interval_s: int, wakeups_a_second: int
+) -> None:
+    clock = ManualClock()
+    definition = CheckDefinition(id="c", interval_ns=interval_s * SECOND)
+    times: list[list[float]] = [[] for _ in range(16)]
+    async with AsyncExitStack() as stack:
+        for own in times:
+            await clock.advance(1 / 16)
+            await stack.enter_async_context(
+                running(
+                    Scripted(PASS),
+                    definition,
+                    clock,
+                    lambda _, own=own: own.append(clock.monotonic()),
+                )
+            )
+        await clock.advance(5 * interval_s)
+    assert len({time % 1 for own in times for time in own[1:]}) == wakeups_a_second
+    assert {own[3] - own[2] for own in times} == {interval_s}
 
 
 async def test_never_overlaps_itself() -> None:

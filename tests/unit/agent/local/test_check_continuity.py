@@ -102,7 +102,7 @@ async def test_state_and_next_run_stay(host: Host, how: str) -> None:
         await host.disturb(how, probe())
         assert host.state == ("passing", "run 1")
         await host.clock.advance(1000)
-    assert host.runs[1:] == [pytest.approx(host.runs[0] + 1800)]
+    assert host.runs[1:] == [pytest.approx(host.runs[0] + 1800, abs=0.25)]  # the rounding
 
 
 async def test_a_state_from_the_future_is_not_trusted(host: Host) -> None:
