@@ -15,7 +15,12 @@ from typing import TypedDict
 import msgspec
 
 from . import gunicorn_server, ports, threads
-from .client_rules.registrations import is_self_registered, registration_notes
+from .client_rules.registrations import (
+    FoundCheck,
+    is_foreign,
+    is_self_registered,
+    registration_notes,
+)
 from .connection import ANSWER_S, CLEANUP_S, Connection, Outage, decode, path_of
 from .environment import url_host
 from .errors import Refused, RegistryError, Unavailable
@@ -291,14 +296,12 @@ class Registration:
         if "x-registry-from-file" in response.headers:
             return True
         check = await self._registered_check(f"service:{known.id}")
-        if check and is_self_registered(check.notes):
-            return False
-        # An operator who removes our heartbeat, or registers it again with another TTL, erases its
-        # notes but does not take over the service.
-        if check and check.name != self._check_name:
-            return True
         is_like_ours = known == _Listed(ours.id, ours.name, ours.address, ours.port)
-        return response.is_success and not (self._has_registered and is_like_ours)
+        return response.is_success and is_foreign(
+            FoundCheck(check.name, check.notes) if check else None,
+            self._check_name,
+            is_as_registered=self._has_registered and is_like_ours,
+        )
 
     async def _update(self, update: dict[str, str]) -> bool:
         """Send a heartbeat. Returns False if the agent may have lost the check.

@@ -8,19 +8,26 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from registry.api_objects.variables import NAMES_MAX
 from registry.cli.appconfig.source import RESPONSE_S, is_outage
-from registry.cli.appconfig.supervisor import Changed
 from registry.cli.command import without_unset
 from registry.client import Client, key_path
-from registry.client_rules.registrations import is_self_registered, registration_notes
+from registry.client_rules.registrations import (
+    FoundCheck,
+    is_foreign,
+    is_self_registered,
+    registration_notes,
+)
 from registry.client_rules.reports import REPEAT_S, is_instance_known
 from registry.errors import RegistryError
 from registry.runtime.backoff import retry_pause_s
 from registry.values.catalog import CRITICAL, FROM_FILE_HEADER, PASSING, RESTART_PREFIX, fold
 from registry.values.text.durations import SECOND
+
+if TYPE_CHECKING:
+    from registry.cli.appconfig.supervisor import Changed
 
 #: The time limit for a lookup that the start of the program waits for.
 _LOOKUP_S = 5.0
@@ -35,6 +42,7 @@ class _Owner(enum.Enum):
 
     NOBODY = enum.auto()
     WE = enum.auto()
+    WE_WITHOUT_CHECK = enum.auto()  # somebody has removed our check, so we register it again
     PEER = enum.auto()  # another sidecar, or the Python client; the newest process takes the id
     OTHER = enum.auto()  # a file, a plugin or a person; a sidecar never changes this service
 
@@ -65,8 +73,16 @@ class Registration:
     notes: str = field(default_factory=lambda: registration_notes(uuid.uuid4().hex))
 
     @property
+    def place(self) -> tuple[str, str, int]:
+        return self.name, self.address, self.port
+
+    @property
     def has_heartbeat(self) -> bool:
         return not (self.port or self.health_url)
+
+    @property
+    def check_name(self) -> str:
+        return "Heartbeat" if self.has_heartbeat else f"Service '{self.name}' check"
 
     @property
     def check(self) -> dict[str, Any]:
@@ -74,7 +90,7 @@ class Registration:
         check = {"Notes": self.notes, "DeregisterCriticalServiceAfter": "10m"}
         if self.has_heartbeat:
             return check | {
-                "Name": "Heartbeat",
+                "Name": self.check_name,
                 "TTL": f"{2 * self.interval_ns + _HEARTBEAT_SLACK_NS}ns",
             }
         host = self.address or self.node_address
@@ -142,7 +158,7 @@ class Instance:
     def deregister(self) -> None:
         with self._mutex:
             was_wanted, self._is_wanted = self._is_wanted, False
-            if was_wanted and self._owner() is _Owner.WE:
+            if was_wanted and self._owner() in (_Owner.WE, _Owner.WE_WITHOUT_CHECK):
                 path = key_path("/v1/agent/service/deregister", self.id)
                 self.client.put(path, accept=(200, 404), timeout=RESPONSE_S)
 
@@ -162,7 +178,7 @@ class Instance:
         """
         with self._mutex:
             self._restart_checks = checks
-            is_ours = self._is_wanted and self._owner() in (_Owner.WE, _Owner.NOBODY)
+            is_ours = self._is_wanted and self._owner() not in (_Owner.PEER, _Owner.OTHER)
             if is_ours:
                 self._put(self.checks())
             else:
@@ -216,7 +232,8 @@ class Instance:
         if not self._is_wanted:
             return False
         owner = self._owner()
-        if owner is _Owner.NOBODY or not (owner is _Owner.OTHER or self._is_registered):
+        is_missing = owner in (_Owner.NOBODY, _Owner.WE_WITHOUT_CHECK)
+        if is_missing or not (owner is _Owner.OTHER or self._is_registered):
             self._put(self.checks())
             return True
         return owner is _Owner.WE
@@ -257,11 +274,18 @@ class Instance:
         if found.status == 404:
             return _Owner.NOBODY
         is_filed = FROM_FILE_HEADER.lower() in found.headers
-        notes = _notes_of(self.checks(), found.json()["ID"])
+        listed = found.json()
+        check = _check_of(self.checks(), listed["ID"])
+        is_like_ours = listed["ID"] == self.id and _place_of(listed) == self.service.place
         was_yielding = self._has_yielded
-        self._has_yielded = is_filed or not is_self_registered(notes)
+        self._has_yielded = is_filed or is_foreign(
+            check, self.service.check_name, is_as_registered=self._is_registered and is_like_ours
+        )
         if not self._has_yielded:
-            return _Owner.WE if notes == self.service.notes else _Owner.PEER
+            if check is None:
+                return _Owner.WE_WITHOUT_CHECK
+            is_peers = is_self_registered(check.notes) and check.notes != self.service.notes
+            return _Owner.PEER if is_peers else _Owner.WE
         if not was_yielding:
             by = "a file of the agent" if is_filed else "somebody else"
             self.say(
@@ -274,17 +298,22 @@ class Instance:
 def id_registered_for(client: Client, service: Registration) -> str:
     """Return the id under which somebody else has registered this name, address and port, or ""."""
     with suppress(RegistryError):
-        wanted = service.name, service.address, service.port
         known = client.get("/v1/agent/services", timeout=_LOOKUP_S).json().values()
-        ids = [it["ID"] for it in known if (it["Service"], it["Address"], it["Port"]) == wanted]
+        ids = [it["ID"] for it in known if _place_of(it) == service.place]
         if len(ids) == 1 and service.port:
             checks = client.get("/v1/agent/checks", timeout=_LOOKUP_S).json()
-            return "" if is_self_registered(_notes_of(checks, ids[0])) else ids[0]
+            check = _check_of(checks, ids[0])
+            return "" if check and is_self_registered(check.notes) else ids[0]
     return ""
 
 
-def _notes_of(checks: dict[str, Any], service_id: str) -> str:
-    return str(checks.get(f"service:{service_id}", {}).get("Notes", ""))
+def _place_of(service: dict[str, Any]) -> tuple[str, str, int]:
+    return service["Service"], service["Address"], service["Port"]
+
+
+def _check_of(checks: dict[str, Any], service_id: str) -> FoundCheck | None:
+    check = checks.get(f"service:{service_id}")
+    return FoundCheck(check.get("Name", ""), check.get("Notes", "")) if check else None
 
 
 class Reporter:
