@@ -5,13 +5,15 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import takewhile
-from typing import NoReturn, override
+from typing import TYPE_CHECKING, NoReturn, override
 
 from registry.cli.command import CLIENT_FLAGS, PROGRAM, CommandError, usage_line
 from registry.cli.table import COMMANDS
-from registry.hooks import CliCommand
 from registry.spelling import closest_name
 from registry.values.text.goflags import UnknownFlag
+
+if TYPE_CHECKING:
+    from registry.hooks import CliCommand
 
 #: Each connection flag, and the variable through which it reaches a `Client()` of the plugin.
 _VARIABLES = {

@@ -7,14 +7,16 @@ command, so they are loaded only for files that the built-in readers cannot hand
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from registry.cli.command import CommandError
 from registry.config.formats import FORMATS, Load, load_json
 from registry.config.service_files import read_service_bodies
 from registry.errors import ConfigError
-from registry.hooks import CheckType
 from registry.values.text.suffixes import format_suffix
+
+if TYPE_CHECKING:
+    from registry.hooks import CheckType
 
 _Bodies = list[dict[str, Any]]
 

@@ -3,13 +3,14 @@
 Their runners are in `registry.agent.checks`.
 """
 
-from collections.abc import Callable
-from typing import Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import msgspec
 
-from registry.hooks import CheckRunner, CheckType
 from registry.values.definitions import CheckDefinition
+
+if TYPE_CHECKING:
+    from registry.hooks import CheckType
 
 
 class CheckField(msgspec.Struct, frozen=True):
@@ -47,27 +48,13 @@ class CheckSyntax(NamedTuple):
     selected_by: tuple[str, ...] = ()
     schedule: Literal["interval", "ttl", "none"] = "interval"
 
-    def run_by(
-        self, create: Callable[[CheckDefinition], CheckRunner], *, type_name: str
-    ) -> CheckType[object]:
-        return _BuiltinType(
-            key=self.key,
-            type_name=type_name,
-            settings=object,
-            create=lambda _, definition: create(definition),
-            syntax=self,
-        )
-
-
-class _BuiltinType(CheckType[object], frozen=True, kw_only=True):
-    syntax: CheckSyntax
-
 
 def syntax_of(kind: CheckType | CheckSyntax) -> CheckSyntax:
     """Return how definitions write this type of check."""
     if isinstance(kind, CheckSyntax):
         return kind
-    return kind.syntax if isinstance(kind, _BuiltinType) else CheckSyntax(kind.key, fields=())
+    syntax = getattr(kind, "syntax", None)  # see `registry.agent.checks.base.builtin_type`
+    return syntax if isinstance(syntax, CheckSyntax) else CheckSyntax(kind.key, fields=())
 
 
 #: Fields of all types that can use TLS.

@@ -13,9 +13,11 @@ from registry.config.check_types import syntax_of
 from registry.config.definition_reader import read_service
 from registry.config.definition_rules import validate_service
 from registry.errors import ConfigError, Rejected
-from registry.hooks import CheckType
 from registry.values.definitions import CheckDefinition, ServiceDefinition
 from registry.values.text.api_names import api_name
+
+if TYPE_CHECKING:
+    from registry.hooks import CheckType
 
 if TYPE_CHECKING:
     from registry.plugins.isolation import IsolatedTransform

@@ -14,7 +14,7 @@ what check types declare. An unknown member or a value of the wrong type raises 
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import lru_cache, partial
-from typing import Any, Literal, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from msgspec import Struct
 from msgspec.structs import fields, replace
@@ -24,7 +24,6 @@ from registry.config.dialects import DEFINITION_BODY, FILE
 from registry.config.error_collector import InvalidKey
 from registry.config.key_table import kind_of
 from registry.enums import WatchKind, is_one_of
-from registry.hooks import CheckType
 from registry.spelling import closest_name, did_you_mean
 from registry.values.catalog import Locality, ServiceAddress, ServicePort, Weights
 from registry.values.definitions import (
@@ -37,6 +36,9 @@ from registry.values.fields.decoder import Kind, ListKind, MapKind, Member, Obje
 from registry.values.proxy_settings import PROXY_SETTINGS
 from registry.values.text.api_names import api_name
 from registry.values.watch_types import WATCH_TYPES
+
+if TYPE_CHECKING:
+    from registry.hooks import CheckType
 
 DefinitionOrigin = Literal["file", "http"]
 _DIALECTS = {"file": FILE, "http": DEFINITION_BODY}

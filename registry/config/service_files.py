@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from registry.config.definition_bodies import service_body
 from registry.config.definition_reader import read_service
@@ -10,7 +10,9 @@ from registry.config.error_collector import ErrorCollector, InvalidKey
 from registry.config.file_rules import parse_new, read_text
 from registry.config.files import read_source
 from registry.config.formats import Load
-from registry.hooks import CheckType
+
+if TYPE_CHECKING:
+    from registry.hooks import CheckType
 
 
 def read_service_bodies(

@@ -4,18 +4,21 @@ import importlib.util
 import os
 import sys
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from importlib.machinery import ModuleSpec
-from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from types import ModuleType
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from registry.errors import ConfigError
 from registry.escapes import escape_bytes
 from registry.runtime.plugin_logs import DIRECTORY_PACKAGE, note_installed
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
 
 GROUP = "registry"
 
@@ -56,6 +59,12 @@ class FoundPlugin(msgspec.Struct, frozen=True):
     version: str
     load: Callable[[], object]
     package: str = ""  # the name of its distribution, if it is installed
+
+
+def entry_points(*, group: str) -> Iterable[EntryPoint]:
+    from importlib import metadata  # a command that only reads a configuration needs none
+
+    return metadata.entry_points(group=group)
 
 
 def installed() -> list[FoundPlugin]:

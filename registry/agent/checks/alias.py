@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
 from registry.agent.acl.revocation import until_permissions_change
-from registry.agent.checks.base import BoundRunner, Report
+from registry.agent.checks.base import BoundRunner, Report, builtin_type
 from registry.agent.clock import pause
 from registry.agent.protocols import PermissionsSource
 from registry.agent.records import LocalCheck
@@ -210,4 +210,4 @@ def worst(checks: list[LocalCheck | Check]) -> CheckResult:
     return CheckResult(CRITICAL if critical else WARNING, output)
 
 
-CHECK_TYPE = check_types.ALIAS.run_by(AliasRunner, type_name="alias")
+CHECK_TYPE = builtin_type(check_types.ALIAS, AliasRunner, type_name="alias")

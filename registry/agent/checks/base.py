@@ -22,7 +22,8 @@ from registry.agent.outbound.dialer import Dialer
 from registry.agent.outbound.scripts import Scripts
 from registry.agent.protocols import Backend, PermissionsSource
 from registry.agent.records import LocalCheck, LocalService
-from registry.hooks import CheckResult
+from registry.config.check_types import CheckSyntax
+from registry.hooks import CheckResult, CheckRunner, CheckType
 from registry.state.topics import Waiter
 from registry.values.definitions import CheckDefinition
 from registry.values.text.durations import format_duration
@@ -103,3 +104,20 @@ def timeout_of(definition: CheckDefinition) -> int:
 
 def timed_out_text(timeout_ns: int) -> str:
     return f"Timed out ({format_duration(timeout_ns)}) running check"
+
+
+class _BuiltinType(CheckType[object], frozen=True, kw_only=True):
+    syntax: CheckSyntax
+
+
+def builtin_type(
+    syntax: CheckSyntax, create: Callable[[CheckDefinition], CheckRunner], *, type_name: str
+) -> CheckType[object]:
+    """Return the check type whose definitions have this syntax, and whose runner `create` makes."""
+    return _BuiltinType(
+        key=syntax.key,
+        type_name=type_name,
+        settings=object,
+        create=lambda _, definition: create(definition),
+        syntax=syntax,
+    )

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from registry.agent.checks.base import BoundRunner, timed_out_text
+from registry.agent.checks.base import BoundRunner, builtin_type, timed_out_text
 from registry.agent.checks.script import result_of_exit
 from registry.agent.outbound.http_client import RequestFailed, Response, make_request, send
 from registry.agent.outbound.output import OutputTail
@@ -181,4 +181,4 @@ def _endpoint() -> tuple[str, str]:
     raise RequestFailed("DOCKER_HOST must be unix://PATH or tcp://HOST:PORT")
 
 
-CHECK_TYPE = check_types.DOCKER.run_by(DockerRunner, type_name="docker")
+CHECK_TYPE = builtin_type(check_types.DOCKER, DockerRunner, type_name="docker")

@@ -6,7 +6,7 @@ import zlib
 from functools import partial
 from urllib.parse import unquote
 
-from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.base import BoundRunner, builtin_type
 from registry.agent.checks.tcp import connect, dial_text
 from registry.agent.outbound.overload import own_time
 from registry.config import check_types
@@ -114,4 +114,4 @@ def _failure(code: str, description: str) -> CheckResult:
     return CheckResult(CRITICAL, f"rpc error: code = {code} desc = {description}")
 
 
-CHECK_TYPE = check_types.GRPC.run_by(GrpcRunner, type_name="grpc")
+CHECK_TYPE = builtin_type(check_types.GRPC, GrpcRunner, type_name="grpc")

@@ -3,7 +3,7 @@
 import asyncio
 from functools import partial
 
-from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.base import BoundRunner, builtin_type
 from registry.agent.checks.tcp import connect, dial_text
 from registry.agent.outbound.overload import own_time
 from registry.config import check_types
@@ -41,4 +41,4 @@ class H2PingRunner(BoundRunner):
         return CheckResult(CRITICAL, "HTTP2 ping failed: context deadline exceeded")
 
 
-CHECK_TYPE = check_types.H2PING.run_by(H2PingRunner, type_name="h2ping")
+CHECK_TYPE = builtin_type(check_types.H2PING, H2PingRunner, type_name="h2ping")

@@ -7,7 +7,7 @@ import logging
 import re
 from functools import cached_property
 
-from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.base import BoundRunner, builtin_type
 from registry.agent.checks.header_redaction import hide_secrets, secrets_of
 from registry.agent.outbound.http_client import (
     TOKEN,
@@ -157,4 +157,4 @@ def url_error(url: str) -> str | None:
     return None
 
 
-CHECK_TYPE = check_types.HTTP.run_by(HttpRunner, type_name="http")
+CHECK_TYPE = builtin_type(check_types.HTTP, HttpRunner, type_name="http")

@@ -1,6 +1,6 @@
 """OS service checks: the state of a systemd unit."""
 
-from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.base import BoundRunner, builtin_type
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
@@ -36,4 +36,4 @@ class OsServiceRunner(BoundRunner):
         return CheckResult(status, f'Service "{name}" is not healthy: {state}')
 
 
-CHECK_TYPE = check_types.OS_SERVICE.run_by(OsServiceRunner, type_name="os_service")
+CHECK_TYPE = builtin_type(check_types.OS_SERVICE, OsServiceRunner, type_name="os_service")

@@ -2,7 +2,7 @@
 
 import signal
 
-from registry.agent.checks.base import BoundRunner, timed_out_text
+from registry.agent.checks.base import BoundRunner, builtin_type, timed_out_text
 from registry.agent.outbound.output import OutputTail
 from registry.agent.outbound.processes import CannotStart
 from registry.config import check_types
@@ -73,4 +73,4 @@ def result_of_exit(status: int, output: OutputTail) -> CheckResult:
     return CheckResult(EXIT_STATUSES.get(status, CRITICAL), text)
 
 
-CHECK_TYPE = check_types.SCRIPT.run_by(ScriptRunner, type_name="script")
+CHECK_TYPE = builtin_type(check_types.SCRIPT, ScriptRunner, type_name="script")

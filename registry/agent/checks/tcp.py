@@ -5,7 +5,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.base import BoundRunner, builtin_type
 from registry.agent.outbound.check_tls import tls_error_text
 from registry.agent.outbound.dialer import os_error_text
 from registry.agent.outbound.overload import raise_if_exhausted
@@ -71,4 +71,4 @@ def dial_text(address: str, error: Exception, network: str = "tcp") -> str:
     return f"dial {network}: {error}"
 
 
-CHECK_TYPE = check_types.TCP.run_by(TcpRunner, type_name="tcp")
+CHECK_TYPE = builtin_type(check_types.TCP, TcpRunner, type_name="tcp")

@@ -1,7 +1,7 @@
 """TTL checks: the application reports its state, and the check is critical if no report arrives
 within the TTL."""
 
-from registry.agent.checks.base import CheckContext, Report
+from registry.agent.checks.base import CheckContext, Report, builtin_type
 from registry.agent.clock import Wakeup
 from registry.config import check_types
 from registry.hooks import CheckResult
@@ -82,4 +82,4 @@ def _expiry_after(output: str) -> CheckResult:
     return CheckResult(CRITICAL, _EXPIRED + (output and _BEFORE_OUTPUT + output))
 
 
-CHECK_TYPE = check_types.TTL.run_by(TtlRunner, type_name="ttl")
+CHECK_TYPE = builtin_type(check_types.TTL, TtlRunner, type_name="ttl")

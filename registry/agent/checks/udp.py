@@ -6,7 +6,7 @@ The datagram contains the `body` of the definition.
 import asyncio
 import socket
 
-from registry.agent.checks.base import BoundRunner
+from registry.agent.checks.base import BoundRunner, builtin_type
 from registry.agent.checks.tcp import dial_text, split_address
 from registry.agent.outbound.dialer import family_of
 from registry.config import check_types
@@ -51,4 +51,4 @@ class UdpRunner(BoundRunner):
         return CheckResult(PASSING, f"UDP connect {self._address}: Success")
 
 
-CHECK_TYPE = check_types.UDP.run_by(UdpRunner, type_name="udp")
+CHECK_TYPE = builtin_type(check_types.UDP, UdpRunner, type_name="udp")

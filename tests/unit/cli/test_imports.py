@@ -1,15 +1,19 @@
 """A command imports only what it uses, because imports take most of its time."""
 
+import ast
 import json
 import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
+import registry
 from registry.testing.process import AgentProcess
 
 PLUGIN = """
@@ -67,6 +71,7 @@ def test_a_plain_service_file_needs_no_plugins(agent: AgentProcess, path: str) -
     for verb in "register", "deregister":
         found = imports("services", verb, f"-http-addr={agent.http_address}", path)
         assert not among(found, "registry.builtins", "registry.features", "registry.plugins.loader")
+        assert not among(found, "registry.hooks", "asyncio", "importlib.metadata")
 
 
 @pytest.mark.parametrize("path", ["web.name", "web.json", "."])
@@ -89,3 +94,76 @@ def test_a_service_file_gets_the_plugin_that_it_needs(
     found = imports("services", "deregister", address, path, PYTHONPATH=str(site))
     assert not {"needs-plugin", "plain"} & agent.client.get("/v1/agent/services").json().keys()
     assert "registry.runtime.process_guards" in found
+
+
+class Imports(NamedTuple):
+    """The modules that a source file imports."""
+
+    needed: set[str]  # at its top, for its code
+    for_annotations: set[str]  # at its top, only for the annotations of functions
+    later: set[str]  # inside its functions
+
+
+def source_of(module: str) -> Path | None:
+    path = Path(registry.__file__).parent.parent.joinpath(*module.split("."))
+    return next(filter(Path.exists, (path / "__init__.py", path.with_suffix(".py"))), None)
+
+
+def bindings(node: ast.AST) -> Iterator[tuple[str, str]]:
+    """Yield the name and the module of everything that a statement imports."""
+    if isinstance(node, ast.Import):
+        yield from ((it.asname or it.name.partition(".")[0], it.name) for it in node.names)
+    elif isinstance(node, ast.ImportFrom):
+        for alias in node.names:
+            inner = f"{node.module}.{alias.name}"
+            yield alias.asname or alias.name, inner if source_of(inner) else str(node.module)
+
+
+@cache
+def imports_of(module: str) -> Imports:
+    found = Imports(set(), set(), set())
+    if not (path := source_of(module)):
+        return found
+    tree = ast.parse(path.read_text())
+    for node in ast.walk(tree):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            node.returns = None
+            found.later.update(name for inner in ast.walk(node) for _, name in bindings(inner))
+        elif isinstance(node, ast.arg):
+            node.annotation = None
+    used = {node.id for node in ast.walk(tree) if isinstance(node, ast.Name)}
+    for statement in tree.body:
+        for name, imported in bindings(statement):
+            is_needed = name in used or path.name == "__init__.py"
+            (found.needed if is_needed else found.for_annotations).add(imported)
+    found.needed.add(module.rpartition(".")[0] or module)
+    return found
+
+
+def loaded_with(module: str, *, annotations: bool) -> set[str]:
+    loaded, waiting = set(), {module}
+    while waiting:
+        loaded.add(current := waiting.pop())
+        found = imports_of(current)
+        waiting |= (found.needed | (found.for_annotations if annotations else set())) - loaded
+    return loaded
+
+
+def test_no_command_loads_the_hooks_or_asyncio_only_for_annotations() -> None:
+    """They take as long as all else of a command. Import them under `if TYPE_CHECKING`."""
+    package = Path(registry.__file__).parent
+    files = (path.relative_to(package.parent) for path in (package / "cli").rglob("*.py"))
+    own = {".".join(path.with_suffix("").parts).removesuffix(".__init__") for path in files}
+    causes = set()
+    for module in own.union(*(imports_of(name).later for name in own)):
+        loaded = loaded_with(module, annotations=True)
+        for heavy in {"registry.hooks", "asyncio"} & loaded - loaded_with(
+            module, annotations=False
+        ):
+            causes |= {
+                f"{name} imports {imported}"
+                for name in loaded_with(module, annotations=False)
+                for imported in imports_of(name).for_annotations
+                if heavy in loaded_with(imported, annotations=True)
+            }
+    assert not causes, "\n".join(sorted(causes))

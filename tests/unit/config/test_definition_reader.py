@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registry.agent.checks.base import builtin_type
 from registry.config.check_types import BUILTIN, CheckField, CheckSyntax
 from registry.config.definition_bodies import check_body
 from registry.config.definition_reader import read_check, read_service, read_watch
@@ -360,7 +361,7 @@ def test_values_that_the_api_ignores() -> None:
 
 
 def kind(key: str, *fields: CheckField) -> CheckType:
-    return CheckSyntax(key, fields).run_by(lambda _: pytest.fail("not run"), type_name=key)
+    return builtin_type(CheckSyntax(key, fields), lambda _: pytest.fail("not run"), type_name=key)
 
 
 def test_a_check_type_of_a_plugin_has_settings() -> None:

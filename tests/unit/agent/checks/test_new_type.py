@@ -12,6 +12,7 @@ import pytest
 import registry
 
 MODULE = """
+from registry.agent.checks.base import builtin_type
 from registry.config.check_types import CheckField, CheckSyntax
 from registry.hooks import CheckResult
 
@@ -28,7 +29,7 @@ def create(definition):
 
 
 FIELDS = (CheckField("redis"), CheckField("redis_database", "int"))
-CHECK_TYPE = CheckSyntax("redis", FIELDS).run_by(create, type_name="redis")
+CHECK_TYPE = builtin_type(CheckSyntax("redis", FIELDS), create, type_name="redis")
 """
 
 USE = """
