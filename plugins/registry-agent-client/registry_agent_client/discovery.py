@@ -3,10 +3,11 @@
 import asyncio
 import operator
 import random
-from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
+from itertools import accumulate, count
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -114,10 +115,24 @@ class Query(NamedTuple):
     datacenter: str
 
 
-class _Followed(NamedTuple):
+@dataclass(slots=True)
+class Followed:
     instances: Latest[tuple[Instance, ...]]
     freshness: Freshness
     task: asyncio.Task[None]
+    last_use: int
+    #: The instances of the last `pick`, with the running sums of their weights.
+    weighed: tuple[tuple[Instance, ...], Sequence[int]] = (), ()
+
+    def pick(self) -> Instance | None:
+        """Return a random instance, by weight, or None if there is none. Any thread may call."""
+        if not (instances := self.instances.value):
+            return None
+        weighed, sums = self.weighed
+        if weighed is not instances:
+            sums = list(accumulate(instance.weight for instance in instances))
+            self.weighed = instances, sums
+        return random.choices(instances, cum_weights=sums if sums[-1] else None)[0]
 
 
 class Catalog:
@@ -126,7 +141,8 @@ class Catalog:
     def __init__(self, connection: Connection, tasks: Tasks) -> None:
         self._connection = connection
         self._tasks = tasks
-        self._followed: OrderedDict[Query, _Followed] = OrderedDict()
+        self._followed: dict[Query, Followed] = {}
+        self._uses = count()
         self._inherited: dict[Query, tuple[Instance, ...]] = {}
         self._readers = WeakKeyDictionary[object, Query]()  # the feeds that are in use
 
@@ -135,12 +151,20 @@ class Catalog:
         self._inherited |= {query: each.instances.value for query, each in self._followed.items()}
         self._followed.clear()
 
-    async def instances(self, query: Query) -> Latest[tuple[Instance, ...]]:
+    def in_memory(self, query: Query) -> Followed | None:
+        """Return the service if it is followed, and count that as a use. Any thread may call."""
         self._connection.validate_process()
-        if query not in self._followed:
+        if followed := self._followed.get(query):
+            followed.last_use = next(self._uses)
+        return followed
+
+    async def followed(self, query: Query) -> Followed:
+        while not (followed := self.in_memory(query)):
             await self._follow(query)
-        self._followed.move_to_end(query)
-        return self._followed[query].instances
+        return followed
+
+    async def instances(self, query: Query) -> Latest[tuple[Instance, ...]]:
+        return (await self.followed(query)).instances
 
     def changes(self, query: Query) -> Changes[tuple[Instance, ...]]:
         """Return an iterator. While it exists, the service stays followed. Any thread may call."""
@@ -172,11 +196,10 @@ class Catalog:
         if query in self._followed:
             return  # a concurrent call has already started a watch
         task = self._tasks.start(_update(instances, watch))
-        self._followed[query] = _Followed(instances, watch.freshness, task)
-        being_read = set(self._readers.values())
-        for oldest in [other for other in self._followed if other not in being_read][
-            :-FOLLOWED_MAX
-        ]:
+        self._followed[query] = Followed(instances, watch.freshness, task, next(self._uses))
+        unread = self._followed.keys() - set(self._readers.values())
+        by_use = sorted(unread, key=lambda other: self._followed[other].last_use)
+        for oldest in by_use[:-FOLLOWED_MAX]:
             self._followed.pop(oldest).task.cancel()
 
 
@@ -215,16 +238,18 @@ class Discovery:
     async def pick(self, *, wait: Duration = 0) -> Instance:
         """Return a random instance, by weight. Raises `NoInstance` if none appears in `wait`."""
         wait_s = seconds(wait)
-        instances = await self.instances()
-        if not instances:
-            changes = self.changes()
+        followed = await self._catalog.followed(self._query)
+        if not (instance := followed.pick()):
+            changes = self.changes()  # it keeps the service followed
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
-                    while not instances:
-                        instances = await anext(changes)
-        if not instances:
+                    while not (instance := followed.pick()):
+                        await anext(changes)
+        if not instance:
             tag = f" with the tag {self._query.tag}" if self._query.tag else ""
             doubt = f", as far as is known: {self.error}" if self.error else ""
             raise NoInstance(f"the service {self._query.name} has no healthy instance{tag}{doubt}")
-        weights = [instance.weight for instance in instances]
-        return random.choices(instances, weights if any(weights) else None)[0]
+        return instance
+
+    def _in_memory(self) -> Followed | None:
+        return self._catalog.in_memory(self._query)

@@ -16,7 +16,7 @@ from . import gunicorn_server, signals, threads
 from .changes import Changes
 from .client import ClientOptions, ConfigOptions, Registry
 from .config import Config
-from .discovery import Discovery, Instance
+from .discovery import Discovery, Followed, Instance
 from .errors import Closed
 from .keys import Entry, Keys
 from .locks import DEFAULT_TTL, Holder, Lock
@@ -122,13 +122,23 @@ class SyncDiscovery:
         return self._discovery.error
 
     def instances(self) -> tuple[Instance, ...]:
+        if followed := self._in_memory():
+            return followed.instances.value
         return self._portal.call(self._discovery.instances)
 
     def changes(self) -> SyncChanges[tuple[Instance, ...]]:
         return SyncChanges(self._portal, self._discovery.changes())
 
     def pick(self, *, wait: Duration = 0) -> Instance:
-        return self._portal.call(self._discovery.pick, wait=wait)
+        wait_s = seconds(wait)
+        if (followed := self._in_memory()) and (instance := followed.pick()):
+            return instance
+        return self._portal.call(self._discovery.pick, wait=wait_s)
+
+    def _in_memory(self) -> Followed | None:
+        """Return the service if this thread can read it without the client's thread."""
+        self._portal.resume()
+        return self._discovery._in_memory() if self._portal.is_running else None
 
 
 class SyncLock(Lock):

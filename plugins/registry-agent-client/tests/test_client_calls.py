@@ -21,6 +21,7 @@ from registry_agent_client import (
     discovery,
     forks,
     locks,
+    threads,
 )
 
 from registry.cli.locks import LockHolder
@@ -255,6 +256,28 @@ def test_discovery_prefers_the_zone_of_the_agent(agent: Client, name: str) -> No
         assert [each.id for each in found.instances()] == ["a"]
         agent.put("/v1/drains", json_body={"Service": name, "ServiceID": "a"})
         wait_until(lambda: [each.id for each in found.instances()] == ["b"], "the other zone")
+
+
+def test_a_followed_service_is_read_without_the_clients_thread(
+    agent: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(discovery, "FOLLOWED_MAX", 2)
+    register(agent, name, "one", "passing")
+    with SyncRegistry(agent.settings.address) as registry:
+        found = registry.discover(name)
+        found.pick(wait=LONG)
+        registry.discover("older").instances()
+        found.pick()  # a use, so that the other service is dropped for a third one
+        registry.discover("newer").instances()
+        with monkeypatch.context() as patched:
+            patched.delattr(threads, "Call")
+            assert found.instances() == (registry.discover(name).pick(),)
+        register(agent, name, "one", "warning", Weights={"Passing": 1, "Warning": 0})
+        register(agent, name, "two", "passing")
+        wait_until(lambda: len(found.instances()) == 2, "both instances")
+        assert {found.pick().id for _ in range(50)} == {"two"}
+    with pytest.raises(RuntimeError, match="closed"):
+        found.pick()
 
 
 async def test_discovery_says_when_it_is_not_current(
