@@ -41,6 +41,7 @@ EVENTS_TIMEOUT_S = 60
 #: A request that the agent refuses with `Retry-After` is repeated for this long at most.
 RETRY_S = 10.0
 
+_BAD_FILTER = "Failed to create boolean expression evaluator: "
 _DENIED = "x-registry-denied"
 _ERROR = "x-registry-error"
 _FILTERED = "x-consul-results-filtered-by-acls"
@@ -75,7 +76,12 @@ class ApiError(Rejected):
     @property
     def is_transient(self) -> bool:
         """Whether the same request may succeed a moment later."""
-        return self.status >= 500 or self.status == 429
+        return (self.status >= 500 and not self.filter_error) or self.status == 429
+
+    @property
+    def filter_error(self) -> str:
+        """What is wrong with the request's filter, or "". Consul's API says so only by a text."""
+        return self.text.removeprefix(_BAD_FILTER) if self.text.startswith(_BAD_FILTER) else ""
 
     @property
     def is_leaderless(self) -> bool:

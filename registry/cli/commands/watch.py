@@ -223,7 +223,12 @@ def _follow_changes(call: Invocation) -> None:
 
 
 def _ask(call: Invocation, path: str, parameters: dict[str, Any], index: int) -> Response:
-    return call.client.get(path, {**parameters, "index": index or None}, accept=(200, 404, 422))
+    try:
+        return call.client.get(path, {**parameters, "index": index or None}, accept=(200, 404, 422))
+    except ApiError as error:
+        if error.filter_error:
+            raise CommandError(f"Invalid -filter: {error.filter_error}") from error
+        raise
 
 
 def _problem(answer: Response, kind: WatchKind) -> str:

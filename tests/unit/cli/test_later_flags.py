@@ -38,6 +38,12 @@ def test_watch_with_a_filter(registry: RunCommand) -> None:
     assert "[filter]" in registry("watch", "-type=key", "-key=a", "-filter=x").err
 
 
+@pytest.mark.parametrize("program", [(), ("true",)], ids=["once", "handler"])
+def test_watch_ends_for_a_misspelled_filter(registry: RunCommand, program: tuple[str, ...]) -> None:
+    done = registry("watch", "-type=nodes", "-filter=Nod == a", *program)
+    assert done == (1, "", 'Invalid -filter: Selector "Nod" is not valid\n')
+
+
 def test_the_primary_keys(cli: RunCommand, stub: Stub) -> None:
     keys = {"Keys": {"old": 2, "new": 2}, "PrimaryKeys": {"new": 1}, "NumNodes": 2}
     stub.answer("GET /v1/operator/keyring", [{"WAN": True, "Messages": None, **keys}])
