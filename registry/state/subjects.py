@@ -32,6 +32,7 @@ _WITHOUT_ROWS: Final = (
     "defined-check",
     "removed-node",
     "removed-service",
+    "wake",
     ALL[0],
 )
 

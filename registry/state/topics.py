@@ -51,6 +51,11 @@ def table_topic(table: str) -> Topic:
     return ("table", table)
 
 
+def wake_topic(name: str) -> Topic:
+    """Wakes readers, but stores no index. So a command may touch it at any feature level."""
+    return ("wake", name)
+
+
 def feed_topic(name: str) -> Topic:
     """Touched when a feed gets an item. A feed is a list whose items have their own indexes."""
     return ("feed", name)

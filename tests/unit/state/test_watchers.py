@@ -88,7 +88,7 @@ from registry.state.cluster import GetOrigin
 from registry.state.freeze import GetFreeze
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvGet, KvPurge
-from registry.state.level import FEATURE_LEVEL, RaiseLevel, state_level
+from registry.state.level import FEATURE_LEVEL, RaiseLevel
 from registry.state.lock_commands import HeldLocks
 from registry.state.machine import SCHEMA, StateMachine, encode_command
 from registry.state.recent_queries import ChangedAfter
@@ -294,9 +294,6 @@ class Watched:
         highest = self.highest_index
         self._read(machine)
         self.highest_index = max(highest, self.index)
-        # Its topic is a stored row, which an older server would not write before the finish.
-        if type(self.query) is ListReportedApplications and state_level(machine.reader) < 8:
-            return ""
         if answer != self.answer:
             if not is_woken:
                 return "a changed answer woke no reader; call `tx.touch` with a topic of this query"

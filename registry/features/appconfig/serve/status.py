@@ -24,7 +24,6 @@ from registry.features.appconfig.rollout.storage import (
 from registry.features.appconfig.serve.missed_variables import missed_warning
 from registry.features.appconfig.serve.sources_query import Choice, choose_release
 from registry.features.appconfig.store.application_queries import stays_behind
-from registry.features.appconfig.tables import releases
 from registry.features.appconfig.tables.objects import get_revision
 from registry.features.appconfig.tables.permissions import (
     folder_of,
@@ -49,9 +48,10 @@ from registry.features.appconfig.tables.served_releases import (
     served_topics,
 )
 from registry.state.acl.declarations import any_token, unfiltered
-from registry.state.base import Listing, Query
+from registry.state.base import Listing, Query, max_index
 from registry.state.catalog.records import service_topic
 from registry.state.indexes import last_indexes
+from registry.state.subjects import topic_index
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
@@ -134,9 +134,7 @@ class ListReportedApplications(
     """Lists the applications that an instance has reported."""
 
     level = 8
-    # Until the upgrade is finished, no report touches the first topic.
-    waits_for = (APPLICATIONS_TOPIC, releases.TOPIC)
-    uses_subject_index = True
+    waits_for = (APPLICATIONS_TOPIC,)
     filtered_by = ("key",)
 
     authorize = any_token
@@ -144,8 +142,12 @@ class ListReportedApplications(
 
     @override
     def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[str, None, int]:
-        yield from (it for it in reported_applications(reader) if may_read_folder(permissions, it))
-        return 0
+        index = max_index(reader, "services")  # a report is deleted only with its service
+        for app in reported_applications(reader):
+            index = max(index, topic_index(reader, reports_topic(app)))
+            if may_read_folder(permissions, app):
+                yield app
+        return index
 
 
 def _releases_at(reader: Reader, current: ServedRelease, places: list[Place]) -> list[Choice]:

@@ -17,7 +17,7 @@ from registry.state.base import CatalogListener, Transaction
 from registry.state.catalog.records import fold
 from registry.state.level import state_level
 from registry.state.tables import Table, rows_under
-from registry.state.topics import Topic, table_topic
+from registry.state.topics import Topic, wake_topic
 from registry.storage.keys import SEPARATOR
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import Check, Service
@@ -39,8 +39,8 @@ BUCKETS: Final = 1024
 #: part in its rollouts.
 ANY_SERVICE_LEVEL: Final = 8
 
-#: Touched when an application gets its first report or loses its last, from that level.
-APPLICATIONS_TOPIC: Final = table_topic("config-reports")
+#: Touched when an application gets its first report or loses its last.
+APPLICATIONS_TOPIC: Final = wake_topic("config-reports")
 
 
 def bucket_of(instance: str) -> int:
@@ -121,7 +121,7 @@ def has_reports(reader: Reader, app: str) -> bool:
 
 def touch_applications(tx: Transaction, app: str) -> None:
     """Call this before a report is added, and after one is deleted."""
-    if state_level(tx) >= ANY_SERVICE_LEVEL and not has_reports(tx, app):
+    if not has_reports(tx, app):
         tx.touch(APPLICATIONS_TOPIC)
 
 
