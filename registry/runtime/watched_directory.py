@@ -15,6 +15,7 @@ from registry.errors import FilesError
 from registry.runtime.disk_tree import DiskTree, links_on_the_way
 
 #: An edit is reported after this time without a further change, or at the latest after the second.
+#: watchfiles looks at its list of changes this often, even while nothing changes.
 _QUIET_MS: Final = 50
 _DEBOUNCE_MS: Final = 400
 
@@ -22,6 +23,29 @@ _DEBOUNCE_MS: Final = 400
 class _Watches(NamedTuple):
     folders: frozenset[str]  # any change in these folders counts
     names: frozenset[str]  # the paths outside them that count, such as a link to the root
+
+
+class _Start:
+    """The `stop_event` of watchfiles, whose first call shows that the watches are in place.
+
+    That call runs `read`, which finds the earlier edits, and returns whether the watches still fit.
+    """
+
+    def __init__(self, read: Callable[[], bool], stop: threading.Event) -> None:
+        self._read = read
+        self._stop = stop
+        self.has_begun = False
+        self.error: Exception | None = None  # of `read`; it must not pass for one of watchfiles
+
+    def is_set(self) -> bool:
+        if self.has_begun:
+            return self._stop.is_set()
+        self.has_begun = True
+        try:
+            return self._stop.is_set() or not self._read()
+        except Exception as error:
+            self.error = error
+            return True
 
 
 class WatchedDirectory:
@@ -46,40 +70,44 @@ class WatchedDirectory:
         Raises `FilesError` if the operating system cannot watch the directory.
         """
         while not stop.is_set():
-            watches = self._watches()
-            has_begun = False
-            for paths in self._changes(watches, stop):
-                if not (paths.isdisjoint(watches.folders) and paths.isdisjoint(watches.names)):
-                    break  # a folder that was replaced needs a new watch
-                if not has_begun or not watches.folders.isdisjoint(map(os.path.dirname, paths)):
-                    has_begun = True
-                    on_edit()
-                    if self._watches() != watches:
-                        break
+            self._watch_until_outdated(on_edit, stop)
 
-    def _changes(self, watches: _Watches, stop: threading.Event) -> Iterator[set[str]]:
-        """Yield the changed paths, and often none. It ends if the watches must be made again."""
+    def _watch_until_outdated(self, on_edit: Callable[[], None], stop: threading.Event) -> None:
+        watches = self._watches()
+
+        def read() -> bool:
+            on_edit()
+            return self._watches() == watches
+
+        start = _Start(read, stop)
+        for paths in self._changes(watches, start):
+            if not (paths.isdisjoint(watches.folders) and paths.isdisjoint(watches.names)):
+                break  # a folder that was replaced needs a new watch
+            if not (watches.folders.isdisjoint(map(os.path.dirname, paths)) or read()):
+                break
+        if start.error:
+            raise start.error
+
+    def _changes(self, watches: _Watches, start: _Start) -> Iterator[set[str]]:
+        """Yield the changed paths. It ends if the watches must be made again."""
         from watchfiles import watch
 
-        has_begun = False
         try:
             for changes in watch(
                 *watches.folders.union(map(os.path.dirname, watches.names)),
                 watch_filter=None,
                 debounce=_DEBOUNCE_MS,
                 step=_QUIET_MS,
-                stop_event=stop,
-                rust_timeout=_QUIET_MS,
-                yield_on_timeout=True,  # the first timeout shows that the watches are in place
+                stop_event=start,
+                rust_timeout=0,
                 recursive=False,
             ):
-                has_begun = True
                 yield {path for _, path in changes}
         except FileNotFoundError:
             return  # a folder was removed a moment ago
         except (OSError, RuntimeError, UnicodeError) as error:
             # A name that is not UTF-8 ends a running watch, but the next watch works.
-            if not has_begun:
+            if not start.has_begun:
                 raise FilesError(f"cannot watch {self._root}: {error}") from error
 
     def _watches(self) -> _Watches:

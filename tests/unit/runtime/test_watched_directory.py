@@ -2,8 +2,11 @@
 
 import shutil
 import threading
+from itertools import chain, repeat
+from unittest.mock import Mock
 
 import pytest
+import watchfiles
 
 from registry.errors import FilesError
 from registry.runtime.watched_directory import WatchedDirectory
@@ -95,3 +98,26 @@ def test_a_change_of_what_git_ignores_counts(tmp_path, follow):
     wait_for(version(0))
     write_files(tmp_path, {".gitignore": "app0/"})
     wait_for({"web/default.yaml": "a: 0"})
+
+
+def test_an_idle_directory_is_read_once_and_its_watch_does_not_return(tmp_path, monkeypatch):
+    watch, returned, readings = watchfiles.watch, [], []
+
+    def recorded(*paths, **options):
+        for changes in watch(*paths, **options):
+            returned.append(changes)
+            yield changes
+
+    monkeypatch.setattr(watchfiles, "watch", recorded)
+    directory = WatchedDirectory(write_files(tmp_path / "project/config", version(0)))
+    directory.scan()
+    stop = Mock(is_set=Mock(side_effect=chain([False] * 6, repeat(True))))
+    directory.watch(lambda: readings.append(directory.scan()), stop)
+    assert (len(readings), returned) == (1, [])
+
+
+def test_an_error_of_the_first_reading_reaches_the_caller(tmp_path):
+    with pytest.raises(RuntimeError, match="of the reader"):
+        WatchedDirectory(tmp_path).watch(
+            Mock(side_effect=RuntimeError("of the reader")), threading.Event()
+        )
