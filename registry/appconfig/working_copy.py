@@ -5,6 +5,7 @@ Besides the files of a release it has *local* files: the files of values that gi
 it are validated when they are read.
 """
 
+from functools import partial
 from typing import NamedTuple
 
 from registry.appconfig.directory import Directory
@@ -27,9 +28,16 @@ class _Listing(NamedTuple):
 
 
 class WorkingCopy:
-    """Reads one directory after each edit, and parses only the files that have changed."""
+    """Reads one directory after each edit, and parses only the files that have changed.
 
-    def __init__(self) -> None:
+    With `keeps_local_files`, a broken local file keeps its last good content, if it has had one.
+    """
+
+    def __init__(self, *, keeps_local_files: bool = False) -> None:
+        #: Why the last `read` could not use local files, by path.
+        self.local_errors: dict[str, str] = {}
+        self._keeps_local_files = keeps_local_files
+        self._good_local: dict[str, bytes] = {}
         self._listing = _Listing(None, [], [])
         self._survey = Survey("", [], [], "")
         self._wanted: list[str] = []
@@ -52,7 +60,20 @@ class WorkingCopy:
             contents |= {path: local_contents[path] for path in local.difference(local_errors)}
             unreadable |= local_errors
         contents |= dict.fromkeys(unreadable, b"")
-        parsed = build_tree(contents, paths, unreadable, surveyed=self._survey, cache=self._parsed)
+        build = partial(build_tree, surveyed=self._survey, cache=self._parsed)
+        parsed = build(contents, paths, unreadable)
+        self.local_errors = {
+            it.path: it.error for it in parsed.tree.files if it.is_local and it.error
+        }
+        if kept := {
+            path: data for path, data in self._good_local.items() if path in self.local_errors
+        }:
+            contents |= kept
+            unreadable = {path: error for path, error in unreadable.items() if path not in kept}
+            parsed = build(contents, paths, unreadable)
+        if self._keeps_local_files:
+            good = (it.path for it in parsed.tree.files if it.is_local and not it.error)
+            self._good_local = {path: contents[path] for path in good}
         directory = Directory.of(parsed, contents, self._objects)
         self._objects = directory.objects
         return directory

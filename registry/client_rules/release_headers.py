@@ -23,6 +23,7 @@ class ReleaseHeaders(NamedTuple):
     is_canary: bool
     has_secrets: bool
     warning: str  # for the program's log, or ""
+    is_from_directory: bool  # of a `-dev` agent, which releases each edit without a rollout
 
     @classmethod
     def parse(cls, headers: Mapping[str, str]) -> Self:
@@ -34,4 +35,5 @@ class ReleaseHeaders(NamedTuple):
             is_canary="x-registry-canary" in headers,
             has_secrets="x-registry-secrets" in headers,
             warning=headers.get("x-registry-warning", ""),
+            is_from_directory="x-registry-from-directory" in headers,
         )

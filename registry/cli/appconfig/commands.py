@@ -82,7 +82,7 @@ def _follow(call: Invocation, sidecar: Sidecar, instance: Instance) -> None:
         # Survive a bad release: the program may be running, and the next release may be good.
         except Unusable as error:
             _say(str(error))
-    with _reporting(call, sidecar.reporter, instance):
+    with _reporting(sidecar, instance):
         if heartbeat := _heartbeat(instance):
             heartbeat.set_running(True)
         sidecar.follow(options.settle_s(call), sidecar.reporter.runs)
@@ -125,7 +125,7 @@ def run(call: Invocation) -> int:
     sidecar = _sidecar(call, target, instance)
     with _exit_on_sigterm(128 + signal.SIGTERM):
         first = _start(sidecar, _patience_s(call), reports=True, survives_rejection=True)
-        with _reporting(call, sidecar.reporter, instance):
+        with _reporting(sidecar, instance):
             return _supervise(call, sidecar, target, instance, base, first)
 
 
@@ -249,9 +249,10 @@ def _start(
 
 
 @contextmanager
-def _reporting(call: Invocation, reporter: Reporter, instance: Instance) -> Iterator[None]:
+def _reporting(sidecar: Sidecar, instance: Instance) -> Iterator[None]:
     """Keep the instance registered, and send its reports, during the block."""
-    if instance.follows and not (instance.id or call["dir"]):
+    reporter = sidecar.reporter
+    if instance.follows and sidecar.has_rollouts and not instance.id:
         _say(
             "this command takes no part in rollouts, so a release that breaks its program is not "
             "rolled back; add -register, or -instance for a service that is registered"

@@ -16,6 +16,7 @@ class DirectorySource:
     """Implements `Source`. The first call of `get` that waits begins to watch the directory."""
 
     release = 0
+    has_rollouts = False
     can_wait = True
 
     def __init__(

@@ -53,6 +53,10 @@ class Sidecar:
         self._failures = 0
         self._said = ""
 
+    @property
+    def has_rollouts(self) -> bool:
+        return self._source.has_rollouts
+
     def start(self, patience_s: float, *, survives_rejection: bool) -> Changed:
         """Apply the agent's configuration, or else the cached copy. Raises `RegistryError`.
 

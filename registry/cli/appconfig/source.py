@@ -57,6 +57,8 @@ class Source(Protocol):
 
     #: The release number in the last response, even if that was unusable; 0 for a directory.
     release: int
+    #: False if the configuration comes from a directory, whose edits apply immediately.
+    has_rollouts: bool
 
     @property
     def can_wait(self) -> bool:
@@ -82,6 +84,7 @@ class AgentSource:
         self._parts = parts
         self._index = 0
         self.release = 0
+        self.has_rollouts = True
         self._known = [("", b"")] * len(parts)  # the last ETag and body of each part
 
     def get(self, wait_s: float = 0) -> Result:
@@ -121,6 +124,7 @@ class AgentSource:
             self._index = response.index if response.index >= self._index else 0
         headers = ReleaseHeaders.parse(response.headers)
         self.release = headers.release or 0
+        self.has_rollouts = not headers.is_from_directory
         if response.status == 404:
             raise Missing(response.text, "missing")
         if response.status == 422:

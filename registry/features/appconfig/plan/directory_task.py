@@ -27,7 +27,11 @@ from registry.features.appconfig.plan.attempt import Attempt, Conflict
 from registry.features.appconfig.plan.leader_step import prepare_release
 from registry.features.appconfig.plan.release_splitter import ChunkSender
 from registry.features.appconfig.proposal import Plan, Proposal
-from registry.features.appconfig.serve.directory_start import WAIT_S_MAX, AwaitDirectoryCall
+from registry.features.appconfig.serve.directory_start import (
+    REPOSITORY,
+    WAIT_S_MAX,
+    AwaitDirectoryCall,
+)
 from registry.features.appconfig.store.apply_release import MOVED, ApplyRelease
 from registry.runtime.watched_directory import WatchedDirectory
 from registry.server.extensions import ServerParts
@@ -37,8 +41,6 @@ from registry.values.text.quote import first_few
 
 logger = logging.getLogger("registry.server")
 
-#: The name of the directory's repository, and of its quota in the sandbox.
-_REPOSITORY: Final = "release-dir"
 _NAMES_MAX: Final = 5
 
 
@@ -47,6 +49,7 @@ class _Version(NamedTuple):
 
     directory: Directory
     contents: dict[str, Content]  # by application
+    local_errors: list[str]
 
 
 class ServedDirectory:
@@ -82,7 +85,7 @@ class ServedDirectory:
         """Release the directory now and after each edit, until cancelled."""
         loop = asyncio.get_running_loop()
         watched = WatchedDirectory(self._root)
-        copy = WorkingCopy()
+        copy = WorkingCopy(keeps_local_files=True)
         versions = asyncio.Queue[_Version | str]()
         stop = threading.Event()
 
@@ -112,7 +115,7 @@ class ServedDirectory:
         }
         directory = replace(directory, tree=replace(directory.tree, policies=policies))
         contents = {app: directory.tree.content_of(app) for app in directory.applications}
-        return _Version(directory, contents)
+        return _Version(directory, contents, list(copy.local_errors.values()))
 
     async def _release_newest(self, versions: asyncio.Queue[_Version | str]) -> None:
         while True:
@@ -139,8 +142,7 @@ class ServedDirectory:
             self._stopped = {stop.application for stop in plan.stopped}
             self._stop_errors = [f"{stop.application}: {stop.reason}" for stop in plan.stopped]
             self._log(directory, plan)
-        local = (file.error for file in directory.tree.files if file.is_local and file.error)
-        return [*self._stop_errors, *local]
+        return [*self._stop_errors, *version.local_errors]
 
     def _only(self, version: _Version) -> tuple[str, ...]:
         """Return the applications to release, or none if that needs the whole directory."""
@@ -157,7 +159,7 @@ class ServedDirectory:
         """Make the release. Raises `InvalidInput` or `Conflict` if it is refused."""
         state = self._server.state
         proposal = Proposal(
-            repository=_REPOSITORY,
+            repository=REPOSITORY,
             upload=pack(Upload({}, {})),
             only=only,
             prunes=True,
@@ -165,7 +167,7 @@ class ServedDirectory:
             is_immediate=True,
         )
         command = ApplyRelease(proposal=proposal, message="Saved files")
-        attempt_on = partial(Attempt, proposal, tenant=_REPOSITORY, permissions=ALL_PERMISSIONS)
+        attempt_on = partial(Attempt, proposal, tenant=REPOSITORY, permissions=ALL_PERMISSIONS)
         while True:
             await state.read_barrier(ReadOptions())
             with closing(state.machine.snapshot()) as snapshot:

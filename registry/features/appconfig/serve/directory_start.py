@@ -9,6 +9,9 @@ from registry.agent.caller import Caller
 from registry.calls.base import Call
 from registry.state.acl.declarations import any_token
 
+#: The name of the directory's repository, and of its quota in the sandbox.
+REPOSITORY: Final = "release-dir"
+
 #: Reads wait no longer than this, since a server that does not lead never reads its directory.
 WAIT_S_MAX: Final = 30.0
 

@@ -18,6 +18,7 @@ from registry.appconfig.output.requests import FORMATS, NAMES_BYTES_MAX, request
 from registry.characters import is_printable
 from registry.client_rules.release_headers import CONFIRMED_PARAMETERS
 from registry.errors import ServerTooOld
+from registry.features.appconfig.serve import directory_start
 from registry.features.appconfig.serve.agent_reads import (
     WARNING_HEADER,
     Form,
@@ -68,6 +69,8 @@ routes = Routes()
 
 RELEASE_HEADER: Final = "X-Registry-Release"
 CANARY_HEADER: Final = "X-Registry-Canary"
+#: The application comes from the `release_dir` of a `-dev` agent, so it has no rollouts.
+DIRECTORY_HEADER: Final = "X-Registry-From-Directory"
 DIGEST_HEADER: Final = "X-Registry-Digest"
 SECRETS_HEADER: Final = "X-Registry-Secrets"
 APPLIED_HEADER: Final = "X-Registry-Applied"
@@ -188,7 +191,7 @@ _UNUSABLE: Final = ErrorResponse(422, "…")
 _HEADERS: Final = (
     *INDEX_HEADERS,
     *("ETag", RELEASE_HEADER, CANARY_HEADER, DIGEST_HEADER, SECRETS_HEADER, WARNING_HEADER),
-    APPLIED_HEADER,
+    *(APPLIED_HEADER, DIRECTORY_HEADER),
 )
 _MEDIA: Final = (*dict.fromkeys(each.partition(";")[0] for each in MEDIA.values()), _FILE_MEDIA)
 
@@ -316,6 +319,8 @@ def _headers(reading: Reading) -> list[tuple[str, str]]:
     # Send the release number with errors too, so that a client can report which release it rejects.
     if served.release and rendering.status != 403:
         headers.append((RELEASE_HEADER, str(served.release)))
+        if served.repository == directory_start.REPOSITORY:
+            headers.append((DIRECTORY_HEADER, "true"))
     if rendering.status == 200:
         headers += ("ETag", rendering.etag), (DIGEST_HEADER, rendering.digest)
         headers += reading.warning_headers

@@ -1,7 +1,12 @@
 """`agent -dev -release-dir`, and what else a `-dev` agent on loopback spares its user."""
 
+import asyncio
+import os
 import shutil
+import subprocess
+import sys
 import threading
+from functools import partial
 
 import pytest
 
@@ -96,10 +101,46 @@ async def test_a_local_profile_is_validated_as_it_is_read(tmp_path):
         await until_served(agent, "web", {"pool": 5})
         assert (await read(agent, "web", "prod,local"))["password"] == "x"
         assert await agent.status("GET appconfig/web?profile=local") == 422
-        write_files(tmp_path, {"web/local.yaml": "[", "web/default.yaml": "pool: 6"})
-        await until_served(agent, "web", {"pool": 6})
+
+
+async def test_a_broken_local_file_keeps_its_last_good_values(tmp_path):
+    async with serving(tmp_path) as agent:
+        await until_served(agent, "web", {"pool": 5})
+        for pool in 6, 7:
+            write_files(
+                tmp_path, {"web/local.yaml": "[" * pool, "web/default.yaml": f"pool: {pool}"}
+            )
+            await until_served(agent, "web", {"pool": pool})
+            assert "web/local.yaml" in (await until_errors(agent, 1))[0]
+            values = await read(agent, "web", "prod,local")
+            assert values == {"pool": pool, "host": "prod", "password": "x"}
+        write_files(tmp_path, {"web/local.yaml": "password: z"})
+        await until_errors(agent, 0)
+        assert (await read(agent, "web", "prod,local"))["password"] == "z"
+
+
+async def test_a_local_file_that_was_never_good_fails_only_its_profile(tmp_path):
+    async with serving(tmp_path, FILES | {"web/local.yaml": "["}) as agent:
+        await until_served(agent, "web", {"pool": 5})
         assert "web/local.yaml" in (await until_errors(agent, 1))[0]
         assert await agent.status("GET appconfig/web?profile=prod,local") == 422
+
+
+async def test_exec_warns_about_rollouts_only_for_an_application_that_has_them(tmp_path):
+    async def errors_of_exec(app):
+        words = "appconfig", "exec", app, "-cache=off", "-env=POOL", "-token=root", "--", "true"
+        command = sys.executable, "-m", "registry", *words
+        environment = os.environ | {"REGISTRY_HTTP_ADDR": f"127.0.0.1:{agent.ports.http}"}
+        run = partial(subprocess.run, env=environment, capture_output=True, text=True, check=True)
+        return (await asyncio.to_thread(run, command)).stderr
+
+    async with serving(tmp_path) as agent:
+        await until_served(agent, "web", {"pool": 5})
+        await agent.ok(
+            APPLY, body={"Repository": "mail", "Files": {"mail/default.yaml": "pool: 1"}}
+        )
+        assert "rollouts" not in await errors_of_exec("web")
+        assert "no part in rollouts" in await errors_of_exec("mail")
 
 
 async def test_a_growing_log_in_the_directory_is_not_logged_again(tmp_path, caplog):
