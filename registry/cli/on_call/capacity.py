@@ -60,9 +60,10 @@ def service_row(service: ServiceState) -> tuple[str, list[str]]:
     return style, [service.name, capacity_text(service), screen.since(service.since), cause]
 
 
-def read_histories(reader: Reader, service: str = "") -> Histories:
+def read_histories(reader: Reader, service: str = "", *, only_notable: bool = False) -> Histories:
     """Read the status histories of all checks, or of the checks of one service and its nodes."""
-    rows = reader.part("times and flapping", "/v1/timeline/checks", {"service": service or None})
+    wanted = {"service": service or None, "notable": only_notable or None}
+    rows = reader.part("times and flapping", "/v1/timeline/checks", wanted)
     histories = decode(rows or [], list[CheckHistoryObject])
     return {(each.node.lower(), each.check_id.lower()): each for each in histories}
 

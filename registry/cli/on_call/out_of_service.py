@@ -90,6 +90,8 @@ def concerning[Targeted: TargetObject](
     rows: Sequence[Targeted], entries: Sequence[Any]
 ) -> list[Targeted]:
     """Filter drains or weights: drop those for nodes and zones with no instance in `entries`."""
+    if all(each.service for each in rows):  # then a large service's entries need no look
+        return list(rows)
     nodes = {fold(each["Node"]["Node"]) for each in entries}
     zones = {_zone(each["Service"], each["Node"]) for each in entries} - {""}
     return [

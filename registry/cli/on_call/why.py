@@ -1,6 +1,7 @@
 """`why`: the reasons for which DNS and health queries return each instance of a service or not."""
 
 from collections.abc import Sequence
+from heapq import nsmallest
 from typing import Any
 from urllib.parse import quote
 
@@ -25,10 +26,14 @@ from registry.cli.on_call.reader import DEGRADED, OUTAGE, Reader
 from registry.cli.responses import decode
 from registry.client import ApiError, key_path
 from registry.values.catalog import PASSING
-from registry.values.health.capacity import MAINTENANCE, Fact, InstanceState
+from registry.values.health.capacity import MAINTENANCE, URGENCY, Fact, InstanceState
 from registry.values.health.traffic import NOT_PREFERRED
 from registry.values.steering import is_drain_id
-from registry.values.text.goflags import Flag
+from registry.values.text.goflags import Flag, switch
+
+#: Of a service with more instances, only the notable ones are listed, and at most `NOTABLE_MAX`.
+LISTED_MAX = 10
+NOTABLE_MAX = 30
 
 
 class Inclusion(Fact, frozen=True):
@@ -53,6 +58,14 @@ class Explanation(Fact, frozen=True):
         return (self.dns or self.query).included
 
     @property
+    def has_notable_check(self) -> bool:
+        return any(check.is_notable for check in self.instance.checks)
+
+    @property
+    def is_notable(self) -> bool:
+        return self.has_notable_check or not (self.is_returned and self.query.included)
+
+    @property
     def is_lost(self) -> bool:
         """Whether answers omit the instance for a reason other than maintenance or its zone."""
         is_far = self.dns is not None and self.dns.reasons == [NOT_PREFERRED]
@@ -62,6 +75,7 @@ class Explanation(Fact, frozen=True):
 @command(
     "why [options] NAME",
     Flag("tag", "Ask for the instances with this tag.", default=""),
+    switch("all", "List every instance, also of a large service."),
     FORMAT,
     flags_anywhere=True,
     is_read=True,
@@ -71,6 +85,7 @@ def why(call: Invocation) -> int:
     not. NAME is a service or its DNS name. DNS is judged by the settings and the DNS token of the
     agent that is asked, so ask the one that the client uses. The health query is judged with your
     token. If an instance fails, it also lists the last releases of the service's configuration.
+    Of a large service, it lists only instances that fail or are left out, and counts the others.
 
     The exit status is 2 if DNS returns no instance, 3 if it leaves out some, and 1 for an error. A
     drain, maintenance and a preferred zone are no cause for 3. If the agent serves no
@@ -105,13 +120,14 @@ def why(call: Invocation) -> int:
                 reader.warn_of_limits()
             raise CommandError(screen.plain(text))
         external = external_checks.read_checks(reader, service)
-        rows = _rows(entries, capacity.read_histories(reader, service), tag, dns)
+        histories = capacity.read_histories(reader, service, only_notable=not call.wants_json)
+        rows = _rows(entries, histories, tag, dns)
         drains = out_of_service.concerning(out_of_service.read_drains(reader, service), entries)
         found = reader.part("weights", out_of_service.WEIGHTS_PATH, {"service": service})
         weights = out_of_service.concerning(decode(found or [], list[TargetWeightObject]), entries)
         nodes = {each.instance.node.lower() for each in rows}
         absent = [each for each in absences.read_absences(reader) if each.node.lower() in nodes]
-        is_troubled = any(check.is_notable for each in rows for check in each.instance.checks)
+        is_troubled = any(each.has_notable_check for each in rows)
         diagnosis = read_diagnosis(reader, rows[0].instance.service) if is_troubled else None
         applications = releases.read_applications(reader, service) if is_troubled else []
         query_error = reader.plain_read_error(path)
@@ -146,7 +162,7 @@ def why(call: Invocation) -> int:
             }
         )
     else:
-        _print(rows, dns, query, query_error, applications)
+        _print(rows, dns, query, query_error, applications, lists_all=call["all"])
         print_failures(failures)
         releases.print_releases(applications)
         screen.say_section("Drains", list(map(out_of_service.row, drains)))
@@ -218,6 +234,8 @@ def _print(
     query: str,
     query_error: str,
     applications: Sequence[releases.Application],
+    *,
+    lists_all: bool,
 ) -> None:
     total = screen.counted(len(rows), "instance")
     label = "?passing"
@@ -234,7 +252,8 @@ def _print(
             screen.say(f"  {note}")
     count = sum(each.query.included for each in rows)
     screen.say(f"{query} returns {count} of {total}", screen.BOLD)
-    for row in rows:
+    listed = rows if lists_all or len(rows) <= LISTED_MAX else _most_notable(rows)
+    for row in listed:
         instance = row.instance
         print()
         screen.say(f"{instance.id} on {instance.node} ({instance.address})", screen.BOLD)
@@ -247,6 +266,21 @@ def _print(
             if check.is_notable:
                 text = ", ".join(filter(None, (screen.since(check.since), check_text(check))))
                 lines.append((capacity.STYLES[check.status], [check.status, text]))
-        if any(check.is_notable for check in instance.checks):
+        if row.has_notable_check:
             lines += releases.instance_lines(applications, instance.node, instance.id)
         screen.say_table(lines, "  ")
+    if others := len(rows) - len(listed):
+        notable = sum(each.is_notable for each in rows) - len(listed)
+        state = f"{notable} of them failing or left out" if notable else "healthy and returned"
+        print()
+        screen.say(f"Not listed: {screen.counted(others, 'instance')}, {state}. -all lists them.")
+
+
+def _most_notable(rows: Sequence[Explanation]) -> list[Explanation]:
+    """Put failures first, because a tag or a preferred zone may leave out most instances."""
+    notable = (each for each in rows if each.is_notable)
+    return nsmallest(
+        NOTABLE_MAX,
+        notable,
+        lambda each: (URGENCY[each.instance.status], not each.has_notable_check),
+    )

@@ -26,12 +26,13 @@ from registry.features.timeline.storage import Entry, Position
 from registry.http import subjects
 from registry.http.api import ApiRequest, ReadResponse, Routes, encode_json
 from registry.http.endpoints.stream_topics import Item
-from registry.http.operations import ErrorResponse, Parameter, Parsed, one_of
+from registry.http.operations import ErrorResponse, Parameter, Parsed, QueryFlag, one_of
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import READ, parse_time, parse_uint
 from registry.http.responses.long_responses import set_list
 from registry.runtime.background import in_background
 from registry.runtime.wall_clock import now_ms
+from registry.values.catalog import PASSING
 from registry.values.text.times import time_text
 
 routes = Routes(is_namespaced=True)
@@ -129,6 +130,7 @@ _STATE: Final = Parsed(
     parse=_parse_state,
     invalid=_invalid("state", f"one of {', '.join(_STATES)}"),
 )
+_NOTABLE: Final = QueryFlag("notable", "Only checks that are not passing, or are flapping.")
 
 
 class Meaning(NamedTuple):
@@ -259,7 +261,11 @@ def _history_object(record: CheckRecord) -> CheckHistoryObject:
     )
 
 
-@routes.get("/v1/timeline/checks", *READ, _SERVICE, _NODE, _STATE)
+def _is_notable(history: CheckHistoryObject) -> bool:
+    return history.status != PASSING or history.flapping
+
+
+@routes.get("/v1/timeline/checks", *READ, _SERVICE, _NODE, _STATE, _NOTABLE)
 async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     """List checks with the time of their last change of status, and their availability.
 
@@ -277,5 +283,6 @@ async def checks(request: ApiRequest) -> ReadResponse[list[CheckHistoryObject]]:
     query = CheckRecords(now_ms=now_ms(), service=service, node=node, state=state)
     meta = await ask(request, query, at_once=True, takes_pages=True)
     response = read_response(query, meta, list[CheckHistoryObject]())
-    await set_list(response, meta.value, _history_object, None)
+    fits = _is_notable if _NOTABLE.of(request) else None
+    await set_list(response, meta.value, _history_object, fits)
     return response

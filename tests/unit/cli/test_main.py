@@ -252,7 +252,7 @@ FLAGS: dict[str, tuple[str, set[str]]] = {
               "topic type",
               SERVER_FLAGS),
     "watches": ("format", CLIENT_FLAGS),
-    "why": ("format tag", SERVER_FLAGS),
+    "why": ("all format tag", SERVER_FLAGS),
     "drain": ("id node zone reason ttl force format", SERVER_FLAGS),
     "undrain": ("id node zone reason", SERVER_FLAGS),
     "weight": ("id node zone reason set reset format", SERVER_FLAGS),

@@ -496,6 +496,41 @@ def test_why_a_name_finds_nothing(run: RunCommand, name: str, text: str) -> None
     assert (done.status, text in done.out, "DNS returns 0 of" in done.out) == (2, True, True)
 
 
+def test_why_lists_only_the_notable_instances_of_a_large_service(cli: RunCommand) -> None:
+    def why(*words: str) -> tuple[int, list[str], str]:
+        done = cli("why", "big", f"-http-addr={site.address}", "-token=root", *words)
+        listed = re.findall(r"(?m)^(i\d+) on n1", done.out)
+        return done.status, listed, "".join(re.findall(r"Not listed: .*", done.out))
+
+    def add(number: int, status: str = "passing") -> None:
+        service = {"Service": "big", "ID": f"i{number}", "Tags": ["rare"] * (number == 0)}
+        check = {"Name": f"c{number}", "ServiceID": f"i{number}", "Status": status}
+        register(site.root, "n1", Service=service, Check=check)
+
+    with running_site() as site:
+        for number in range(10):
+            add(number)
+        assert why() == (0, [f"i{number}" for number in range(10)], "")
+        for number in range(10, 40):
+            add(number)
+        assert why() == (0, [], "Not listed: 40 instances, healthy and returned. -all lists them.")
+        for status in "critical", "passing", "critical", "passing":  # it is flapping
+            add(7, status)
+        add(8, "warning")
+        add(9, "critical")
+        rest = "Not listed: 37 instances, healthy and returned. -all lists them."
+        assert why() == (3, ["i9", "i8", "i7"], rest)
+        _, listed, rest = why("-tag=rare")
+        assert (listed[:3], len(listed)) == (["i9", "i8", "i7"], 30)
+        assert "10 instances, 9 of them failing or left out" in rest
+        _, listed, rest = why("-all")
+        assert (len(listed), rest) == (40, "")
+        done = cli("why", "big", f"-http-addr={site.address}", "-token=root", "-format=json")
+        assert len(json.loads(done.out)["Instances"]) == 40
+        notable = site.root.get("/v1/timeline/checks", {"service": "big", "notable": True}).json()
+        assert sorted(each["CheckID"] for each in notable) == ["c7", "c8", "c9"]
+
+
 @pytest.mark.parametrize("name", ["my.app", "my.app.service.consul"])
 def test_why_finds_a_service_with_a_dot(run: RunCommand, name: str) -> None:
     assert "DNS returns 1 of" in run("why", name).out
