@@ -63,6 +63,7 @@ from registry.state import locks
 from registry.state.acl import grants, replicas
 from registry.state.base import Command, Query
 from registry.state.catalog import lookup
+from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.health import (
     AllHealth,
@@ -97,6 +98,7 @@ from registry.state.subjects import subject_index
 from registry.state.txn import TxnRead
 from registry.storage.memory import MemoryStore
 from registry.values.acl import AclLink
+from registry.values.catalog import Service
 from support.agents.state import START_MS
 from support.inputs.families import REMEDY, family_commands, family_queries
 from support.inputs.random_acl import ACL_IDS, ACL_NAMES, ACL_SECRETS, acl_history
@@ -110,7 +112,7 @@ from support.inputs.random_commands import (
     query_id,
     session_id,
 )
-from support.inputs.releases import release_of
+from support.inputs.releases import release_of, report_of
 from support.invariants import assert_state
 from support.runs.seeds import is_random, seed_from
 
@@ -399,6 +401,19 @@ def test_readers_of_configurations_are_woken() -> None:
     ]
     errors = errors_after([RaiseLevel(to=FEATURE_LEVEL), *rng.choices(commands, k=150)], queries)
     assert not list(errors), f"REGISTRY_WATCHERS_SEED={SEED}"
+
+
+@pytest.mark.parametrize("level", [7, FEATURE_LEVEL])
+def test_the_first_and_the_last_report_wake_readers_at_each_level(level: int) -> None:
+    commands = [
+        RaiseLevel(to=level),
+        release_of({"web": {"a": 1}}),
+        Register(node="n1", address="10.0.0.1", service=Service(id="s1", name="web")),
+        report_of("web", "n1", "s1", release=1),
+        RaiseLevel(to=FEATURE_LEVEL),
+        Deregister(node="n1"),
+    ]
+    assert not list(errors_after(commands, [ListReportedApplications()]))
 
 
 def test_readers_of_each_family_are_woken() -> None:
