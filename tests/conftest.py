@@ -146,6 +146,7 @@ def _reads_take_no_time(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if hasattr(request.module, "ManualClock"):
             patch.setattr("registry.server.long_reads.FIRST_SLICE_S", math.inf)
+            patch.setattr("registry.runtime.background.LOOP_SLICE_S", math.inf)
         yield
 
 

@@ -2,6 +2,7 @@
 
 import enum
 import hashlib
+from collections.abc import Hashable
 from typing import override
 
 from registry.acl.permissions import Decision, Permission, Permissions
@@ -58,6 +59,11 @@ class FilteringPermissions(Permissions):
     @override
     def enforced(self) -> Permissions:
         return self._permissions.enforced
+
+    @property
+    @override
+    def identity(self) -> Hashable:
+        return self._permissions.identity
 
     @override
     def allows(self, resource: Resource, name: str | bytes, access: Access) -> bool:

@@ -17,7 +17,7 @@ Beside "read", "list" and "write", there are three derived accesses:
 """
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Final, override
 
 from registry.acl.rules import OPERATOR_PARTS, UNNAMED, AclRule
@@ -181,6 +181,14 @@ class Permissions:
         """The same permissions, but enforced even in observe mode."""
         return self
 
+    @property
+    def identity(self) -> Hashable:
+        """Equal for tokens whose decisions are equal. None if a decision may not be reused.
+
+        A subclass has none, because it records its decisions or has other rules than `rules`.
+        """
+        return (self.rules, self.default_policy) if type(self) is Permissions else None
+
     def record(self, used: Iterable[Permission]) -> None:
         """Record the use of permissions that were checked elsewhere.
 
@@ -270,6 +278,11 @@ class Permissions:
 
 class _AllPermissions(Permissions):
     __slots__ = ()
+
+    @property
+    @override
+    def identity(self) -> Hashable:
+        return self
 
     @override
     def allows_all(self, resource: Resource, access: Access, prefix: bytes = b"") -> bool:

@@ -17,8 +17,6 @@ if TYPE_CHECKING:  # features import this module before the agent opens its port
     from registry.agent.watches.status import Results
     from registry.config.values import AgentConfig
     from registry.plugin_api import Configurations, Drains, Leases, Releases, Timeline
-    from registry.server.reads.query_cache import QueryCache
-    from registry.state.machine import StateMachine
     from registry.values.catalog import Check
     from registry.values.definitions import WatchDefinition
     from registry.values.telemetry.metric_specs import MetricSpec
@@ -34,8 +32,6 @@ class AgentExtension(msgspec.Struct, frozen=True, kw_only=True):
     sync_steps: Sequence[Callable[[Callable[[], AgentFacade]], SyncStep]] = ()
     #: Ways for front ends such as DNS to find instances, by the kind of name, such as "query".
     lookups: Mapping[str, InstanceLookup] = msgspec.field(default_factory=dict)
-    #: Factories of a server's query caches, which must exist before `server_hook` runs.
-    query_caches: Sequence[Callable[[StateMachine], QueryCache]] = ()
     #: Functions that measure the state. A server runs them when metrics are read after a change.
     state_gauges: Sequence[MeasureState] = ()
     #: The next five fields create the parts of the plugin API that have the same names.

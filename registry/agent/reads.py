@@ -28,12 +28,12 @@ from registry.agent.views.freshness import CURRENT, RequiredFreshness
 from registry.agent.views.renderings import FromView
 from registry.agent.views.view import AGE_S_MIN, View, Views
 from registry.errors import TokenNotFound, Unavailable
-from registry.runtime.background import in_background
-from registry.server.views.rows import ROWS_ON_LOOP_MAX, row_decoder
+from registry.runtime.background import collected
 from registry.state.base import LAG_S, DiscoveryQuery, Query, ReadOptions, ReadResult, Refused
 from registry.state.kv import KvEntry, known_index
+from registry.state.lists.pages import Pages, encode_pages, pages_in
 from registry.state.machine import encode_query
-from registry.state.results import result_type
+from registry.state.results import pages_decoder, result_type
 
 T = TypeVar("T")
 
@@ -120,12 +120,10 @@ async def read[T](
 
 
 async def _copy(kind: type[Query], value: object) -> object:
-    if not isinstance(value, list) or len(value) <= ROWS_ON_LOOP_MAX:
+    if not isinstance(value, list):
         return msgpack.decode(msgpack.encode(value), type=result_type(kind))
-    decode = row_decoder(kind)
-    return await in_background(
-        lambda throttle: [decode(msgpack.encode(row)) for row in throttle.through(value)]
-    )
+    pages = pages_in(value) or Pages(pages_decoder(kind), await collected(encode_pages(value)))
+    return await pages.read_all()
 
 
 async def read_shared[T](

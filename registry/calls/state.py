@@ -12,9 +12,10 @@ from registry.runtime.background import in_background
 from registry.runtime.write_outcome import has_written
 from registry.state.acl.declarations import servers_only
 from registry.state.base import Command, Query, ReadOptions, ReadResult, Refused
+from registry.state.lists.memory import PAGE_MEMORY
+from registry.state.lists.pages import Pages
 from registry.state.machine import encode_command, encode_query
-from registry.state.pages import Pages
-from registry.state.results import decode_result
+from registry.state.results import decode_result, encoded_value, pages_decoder
 from registry.state.txn import value_writes
 
 WRITE = "write"
@@ -87,6 +88,8 @@ class ReadAnswer(msgspec.Struct, frozen=True, array_like=True):
     value: bytes
     handle: int = 0
     filtered: Filtered = Filtered.NO
+    #: Whether the value is a list whose pages the caller may cache (`Pages.is_shared`).
+    is_shared: bool = False
 
 
 class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):
@@ -129,13 +132,16 @@ class QueryCall[T](LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
     @override
     async def send(self, target: CallTarget) -> ReadResult[T]:
         options = msgspec.structs.replace(self.options_left(), takes_pages=True)
-        body = encode(ReadCall(self.hop, encode_query(self.query), options))
+        body = encode(ReadCall(self.hop, query := encode_query(self.query), options))
         answer = decode(await target.call(READ, body), ReadAnswer)
         kind = type(self.query)
         value: Any  # a `T`, or its pages if the options ask for them
-        if answer.handle:
-            pages = Pages(kind, await _fetch_pages(target, answer.handle))
-            value = pages if self.options.takes_pages else await in_background(pages.read_all)
+        if answer.handle or (answer.is_shared and self.options.takes_pages):
+            pages = Pages(pages_decoder(kind), await _pieces(target, answer))
+            if answer.is_shared and self.options.takes_pages:
+                pages.is_shared = True
+                PAGE_MEMORY.note_list(query, pages.size)
+            value = pages if self.options.takes_pages else await pages.read_all()
         elif len(answer.value) > LONG_BYTES:
             value = await in_background(lambda throttle: decode_result(kind, answer.value))
         else:
@@ -150,9 +156,11 @@ class QueryCall[T](LeaderCall[ReadResult[T]], frozen=True, kw_only=True):
         )
 
 
-async def _fetch_pages(target: CallTarget, handle: int) -> list[bytes]:
+async def _pieces(target: CallTarget, answer: ReadAnswer) -> list[bytes]:
+    if not answer.handle:
+        return [encoded_value(answer.value)]
     pieces: list[bytes] = []
-    call = encode(ReadOnCall(handle))
+    call = encode(ReadOnCall(answer.handle))
     while part := decode(await target.call(READ_ON, call), list[bytes]):
         pieces += part
     return pieces

@@ -34,7 +34,7 @@ from registry.http.responses.long_responses import in_slices, scheduled, set_lis
 from registry.runtime.background import Throttle, in_background
 from registry.server.reads.filters import CompiledFilter, compile_soon
 from registry.state.base import Query, ReadOptions, ReadResult, Refused
-from registry.state.pages import Pages
+from registry.state.lists.pages import Pages
 
 #: Value of `?near=` for the responding agent's own node.
 NEAR_AGENT = "_agent"
@@ -95,7 +95,7 @@ async def respond(
 
     The response may be cached and sent to other clients, so return it unchanged. It must depend
     only on the result, the path, the query string and the agent's configuration. With
-    `takes_pages`, `render` gets a long list as `Pages`. With `indexes_errors`, the error for an
+    `takes_pages`, `render` may get a list as `Pages`. With `indexes_errors`, the error for an
     unreachable datacenter has index headers (see `refused_read`).
     """
     if isinstance(render, JsonList):
@@ -144,7 +144,7 @@ async def ask(
     """Run a query with the read options of the request. Do not change the value of the result.
 
     Pass `options` for an auxiliary read that should not use the request's options. Its errors then
-    have no index headers. `at_once` ignores `?index=`. With `takes_pages`, a long list may be
+    have no index headers. `at_once` ignores `?index=`. With `takes_pages`, a list may be
     returned as `Pages`.
     """
     used = options or request.options
@@ -187,11 +187,7 @@ async def list_response[Row, T](
     if isinstance(result.value, Refused):
         raise to_error(result.value, index_headers(result))
     response = read_response(query, result, list[T]())
-    rows = result.value
-    if row_filter is not None and row_filter.is_costly and isinstance(rows, list):
-        rows = await matching(row_filter, rows, show)
-        row_filter = None
-    await set_list(response, rows, show, row_filter)
+    await set_list(response, result.value, show, row_filter)
     return response
 
 

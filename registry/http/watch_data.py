@@ -5,7 +5,7 @@ It starts from the HTTP API's objects, which `registry.values.watch_types` then 
 
 import json
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import msgspec
@@ -107,7 +107,7 @@ def _with_types(encoded: bytes, kind: WatchKind, value: Any) -> WatchData:
     return data
 
 
-async def _filtered(watch: WatchDefinition, items: Iterable[Any]) -> tuple[Any, Any]:
+async def _filtered(watch: WatchDefinition, items: Any) -> tuple[Any, Any]:
     """Return the items that match the watch's filter, and their objects in the API."""
     fits = await compiled_filter(watch)
     if watch.type == "services":

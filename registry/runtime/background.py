@@ -3,7 +3,8 @@
 Python runs one thread at a time. If a thread computes without pauses, the event loop has to wait
 for the interpreter after each of its own waits. So a long computation works for `SLICE_S`, then
 sleeps. The more computations run, the longer each sleeps: together they use two thirds of the time,
-whatever their number.
+whatever their number. In an otherwise idle process, a computation does not sleep. When the event
+loop wakes, it gets the interpreter within `SWITCH_INTERVAL_S`, and the pauses begin.
 
 A single call of a C function cannot be interrupted. So encode, join and free large objects in
 pieces.
@@ -25,6 +26,9 @@ from registry.runtime.tasks import shielded
 #: How long a computation runs before it sleeps. The event loop waits this long at most.
 SLICE_S: Final = 0.001
 
+#: How long `collected` works on the event loop before it moves to the background.
+LOOP_SLICE_S = 0.0015
+
 #: For `sys.setswitchinterval`: a thread that computes without pauses yields to the event loop after
 #: this time. Python's default is five times as long.
 SWITCH_INTERVAL_S: Final = 0.001
@@ -35,7 +39,7 @@ WORKERS: Final = 4
 #: How many items are processed between two clock checks. Most items take a few microseconds.
 _ITEMS_PER_LOOK: Final = 32
 
-#: `UrgentThrottle` pauses if other threads have used at least this much CPU time during a slice.
+#: A computation pauses if other threads have used at least this much CPU time during its slice.
 #: Less is measurement noise.
 _NOTICED_S: Final = 0.00002
 
@@ -55,12 +59,13 @@ class ComputationCancelled(RegistryError):
 class Throttle:
     """Divides one computation into slices. Only the computing thread may call its methods."""
 
-    __slots__ = ("_began_s", "_look_s", "is_given_up")
+    __slots__ = ("_began_s", "_look_s", "_others_s", "is_given_up")
 
     def __init__(self) -> None:
         self.is_given_up = False
         self._began_s = 0.0  # when the slice began, in this thread's CPU time
         self._look_s = 0.0  # the earliest wall-clock time at which the slice can be over
+        self._others_s = 0.0  # the CPU time of all other threads
 
     def begin(self) -> None:
         """Begin a new slice. CPU time that was used before this call is not counted."""
@@ -79,7 +84,9 @@ class Throttle:
             raise ComputationCancelled
 
     def _pause(self, worked_s: float) -> None:
-        time.sleep(worked_s * (1.5 * len(_throttles) - 1))
+        before_s, self._others_s = self._others_s, time.process_time() - time.thread_time()
+        if self._others_s - before_s >= _NOTICED_S:
+            time.sleep(worked_s * (1.5 * len(_throttles) - 1))
 
     def through[T](
         self, items: Iterable[T], *, items_per_look: int = _ITEMS_PER_LOOK
@@ -97,26 +104,6 @@ class Throttle:
         return chain.from_iterable(runs())  # runs no Python code for most items
 
 
-class UrgentThrottle(Throttle):
-    """A throttle that runs at full speed in an idle process, and pauses only if other threads run.
-
-    When the event loop wakes, it gets the interpreter within `SWITCH_INTERVAL_S`, and this throttle
-    starts to pause again.
-    """
-
-    __slots__ = ("_others_s",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._others_s = 0.0  # the CPU time of all other threads
-
-    @override
-    def _pause(self, worked_s: float) -> None:
-        before_s, self._others_s = self._others_s, time.process_time() - time.thread_time()
-        if self._others_s - before_s >= _NOTICED_S:
-            super()._pause(worked_s)
-
-
 class Unthrottled(Throttle):
     """A throttle that never pauses, for command-line programs without an event loop."""
 
@@ -132,9 +119,10 @@ async def in_background[T](compute: Callable[[Throttle], T], *, is_urgent: bool 
     regularly.
 
     If the caller is cancelled, the thread stops at its next step. `is_urgent` is for work that
-    a whole cluster waits for (`UrgentThrottle`).
+    a whole cluster waits for: it does not wait for a turn.
     """
-    throttle, workers = (UrgentThrottle(), _urgent_workers) if is_urgent else (Throttle(), _workers)
+    throttle = Throttle()
+    workers = _urgent_workers if is_urgent else _workers
 
     def run() -> T:
         _throttles.add(throttle)
@@ -150,6 +138,28 @@ async def in_background[T](compute: Callable[[Throttle], T], *, is_urgent: bool 
         return await (start() if is_urgent else run_long(kind, start))
     finally:
         throttle.is_given_up = True
+
+
+async def collected[T](items: Iterator[T], *, is_costly: bool = False) -> list[T]:
+    """Return the items of an iterator that needs about a millisecond at most for each.
+
+    It starts on the event loop, unless an item `is_costly`, and continues in the background.
+    """
+    found: list[T] = []
+    if not is_costly:
+        ends_s = time.perf_counter() + LOOP_SLICE_S
+        for item in items:
+            found.append(item)
+            if time.perf_counter() > ends_s:
+                break
+        else:
+            return found
+
+    def collect(throttle: Throttle) -> None:
+        found.extend(throttle.through(items, items_per_look=1))
+
+    await in_background(collect)
+    return found
 
 
 async def file_in_background(

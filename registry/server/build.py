@@ -75,7 +75,6 @@ from registry.server.peers.members import Members
 from registry.server.peers.network import ServerNetwork
 from registry.server.peers.peers import Peers
 from registry.server.reads.cache_validator import CacheValidator
-from registry.server.reads.query_cache import QueryCache
 from registry.server.reads.read_runner import Reads
 from registry.server.reads.secondary import SecondaryReads
 from registry.server.restore_space import RestoreSpace
@@ -121,19 +120,18 @@ def build_server(
     host: Host,
     *,
     calls: CallTable | None = None,
-    caches: Sequence[QueryCache] = (),
     extend: Extender = lambda parts: (),
     rng: random.Random | None = None,
 ) -> Server:
     """Return a server that has bound its port and is ready for `run`.
 
-    `machine` has the state in `store`. `calls` and `caches` are added to the server's own.
+    `machine` has the state in `store`. `calls` are added to the server's own.
     `extend` returns what the features add.
 
     Raises `ConfigError` if the port is in use, and `StorageError` if the store belongs to another
     server.
     """
-    core = _Core(settings, store, machine, host, caches, rng)
+    core = _Core(settings, store, machine, host, rng)
     access = _checked_access(core, settings.acl) if settings.acl else _unchecked_access(core)
     own_token = access.authorizer.server_tokens.own if access.authorizer else ""
     keys = DecryptionChecks(
@@ -255,7 +253,6 @@ def build_server(
         core.datacenters.run,
         comparer.local.run,
         keys.census.run,
-        *(cache.warm_up for cache in caches),
         *access.tasks,
     )
     core.network.bind()
@@ -309,13 +306,11 @@ class _Core:
         store: Store,
         machine: StateMachine,
         host: Host,
-        caches: Sequence[QueryCache],
         rng: random.Random | None,
     ) -> None:
         self.settings = settings
         self.machine = machine
         self.host = host
-        self.caches = caches
         secrets = settings.acl.secrets if settings.acl else settings.open_secrets
         self.secrets = SecretKeeper(secrets) if secrets else None
         facts = settings.facts
@@ -532,7 +527,6 @@ def _reads(core: _Core, authorizer: Authorizer | None) -> tuple[Reads, Replicate
         secrets=core.secrets,
         acl_mode_check=core.acl_mode_check,
         has_own_checks=core.host.has_own_checks,
-        caches=core.caches,
         completeness=core.completeness,
     )
     return reads, ReplicatedState(

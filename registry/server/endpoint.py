@@ -43,10 +43,15 @@ from registry.server.routing import CallRouter, ReadRouter, WriteRouter
 from registry.server.views.messages import FollowCall
 from registry.server.views.subscriptions import Subscriptions
 from registry.state.backup.dump import StateDump
+from registry.state.lists.pages import Pages, joined
+from registry.state.lists.query import PagedList
 from registry.state.machine import decode_command, decode_query
-from registry.state.pages import Pages
-from registry.state.results import encode_result
+from registry.state.results import encode_envelope, encode_result
 from registry.values.sizes import limits
+
+#: A list of at most this size is sent with the response to the read. A longer list is fetched in
+#: pages, which costs more calls, but lets the caller reuse its work on the unchanged pages.
+INLINE_BYTES_MAX = 32 * 1024
 
 #: How many state dumps one caller may have open. Each holds a snapshot of the store open.
 DUMPS_MAX = 4
@@ -221,10 +226,16 @@ class ServerCalls:
         result = await read(query, msgspec.structs.replace(call.options, takes_pages=True), token)
         value = b""
         handle = 0
-        if not isinstance(result.value, Pages):
+        is_shared = False
+        if not isinstance(pages := result.value, Pages):
             value = encode_result(result.value)
         else:
-            handle = self._cursors.open(caller, result.value)
+            is_shared = pages.is_shared and isinstance(query, PagedList) and query.agents_keep_pages
+            if pages.size <= INLINE_BYTES_MAX:
+                value = encode_envelope(joined(pages.pieces)) if pages else encode_result([])
+                is_shared &= bool(pages)
+            else:
+                handle = self._cursors.open(caller, pages)
         return encode(
             ReadAnswer(
                 result.index,
@@ -234,6 +245,7 @@ class ServerCalls:
                 value,
                 handle,
                 result.filtered,
+                is_shared,
             )
         )
 

@@ -8,6 +8,7 @@ queries; the catalog, the largest family, has several modules. `registry.state.m
 # again for each subclass, which slows down the start of a server.
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
+from functools import cache
 from typing import (
     Any,
     ClassVar,
@@ -366,11 +367,14 @@ class Query[T = object](msgspec.Struct, frozen=True, kw_only=True, tag=True, omi
     ignores_token: ClassVar[bool] = False
     #: The ACL resources, such as "node", whose rules can hide rows of the result (see `may_hide`).
     filtered_by: ClassVar[tuple[Resource, ...]] = ()
+    #: Whether this class leaves `authorize` and `visible` to its subclasses. It is not inherited.
+    is_base: ClassVar[bool] = False
 
     @override
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        if cls.__module__ != __name__ and vars(cls).keys() & {"run", "run_as", "rows", "rows_as"}:
+        reads = vars(cls).keys() & {"run", "run_as", "rows", "rows_as", "source", "pages_as"}
+        if reads and not vars(cls).get("is_base"):
             validate_declared(cls, Query, "authorize", "visible")
             if cls._filters_a_finished_list():
                 raise TypeError(
@@ -487,7 +491,19 @@ class Rows[Row]:
 
 
 class Listing[Row](Query[list[Row]], frozen=True, kw_only=True):
-    """A query whose answer is a list of any length. `rows` yields the items one by one."""
+    """A query whose answer is a list of any length. `rows` yields the items one by one.
+
+    A list that is made from ranges of keys should be a `registry.state.lists.query.PagedList`.
+    """
+
+    is_base = True
+
+    @classmethod
+    @cache
+    def row_type(cls) -> Any:
+        """Return the type that the class has given as `Row`."""
+        bases = (base for each in cls.__mro__ for base in vars(each).get("__orig_bases__", ()))
+        return next(get_args(it)[0] for it in bases if issubclass(get_origin(it) or it, Listing))
 
     def rows(self, reader: Reader) -> Generator[Row, None, int]:
         """Yield the items and return the index, which may depend on all of them."""
@@ -528,8 +544,7 @@ class ReadOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     min_position: int = 0
     min_index: int = 0  # block until the index is greater than this; 0 = do not block
     wait_ms: int = 0  # the time to block, with default, maximum and jitter already applied
-    #: Whether the caller accepts a long list as `registry.state.pages.Pages`. If it gets a plain
-    #: list instead, it must not modify that list, because other reads may share the rows.
+    #: Whether the caller accepts a list as `registry.state.lists.pages.Pages`.
     #: `ReadResult[T]` does not show pages, so handlers use `takes_pages` of `ask`, whose type does.
     takes_pages: bool = False
 

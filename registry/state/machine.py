@@ -48,13 +48,14 @@ from registry.state.backup.dump import STATE_STOP, BadDump, read_dump, write_dum
 from registry.state.backup.restore import Restores, SwitchState, parse_switch
 from registry.state.base import Command, Query, Refused, Transaction, WriteOrigin
 from registry.state.bounds import bounds_decoder, length_error
+from registry.state.catalog import addresses, coordinates, health, history, restarts, summaries
 from registry.state.catalog import commands as catalog_commands
-from registry.state.catalog import coordinates, health, history, restarts, summaries
 from registry.state.catalog import queries as catalog_queries
 from registry.state.catalog import records as catalog_records
 from registry.state.changes import ChangeJournal
 from registry.state.digest import MARK
 from registry.state.indexes import APPLIED, last_indexes
+from registry.state.lists.kept import KeptLists
 from registry.state.recent_changes import LEADERSHIP, RecentChanges
 from registry.state.schema import Schema, declared_in
 from registry.state.subjects import note_subjects
@@ -84,6 +85,7 @@ SCHEMA: Final = Schema(
     txn,
     catalog_commands,
     catalog_queries,
+    addresses,
     health,
     history,
     summaries,
@@ -258,6 +260,8 @@ class StateMachine:
         self._decoded: dict[bytes, Any] = {}  # carries `Transaction.decoded` across batches
         #: The index of the last change of each key, service and node.
         self.recent = RecentChanges(self.index)
+        #: The pages of the lists that were read lately.
+        self.lists = KeptLists(self.index)
         #: The change journal for change sinks. None while there are no sinks.
         self.journal: ChangeJournal | None = None
 
@@ -403,6 +407,7 @@ class StateMachine:
             self.journal.add_to_batch(batch, tx, applied_index + self._indexes.offset)
         self._store.write(batch)
         self._applied_index = applied_index
+        self.lists.written.note(batch, self.index)
         self._decoded = tx.decoded
         if self.journal is not None:
             self.journal.batch_written()
@@ -524,6 +529,7 @@ class StateMachine:
         self.freeze = freeze.freeze_of(self._store)
         self._decoded = {}
         self.generation += 1
+        self.lists = KeptLists(self.index)
         if self.journal is not None:
             self.journal.state_replaced(self.index)
         self._publish(frozenset({ALL}))

@@ -11,23 +11,22 @@ index is older than the table, the client must read everything again. The query 
 """
 
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain, islice, takewhile
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 
 from registry.state.catalog.records import (
     connect_topic,
     fold,
-    instances_topic,
     node_checks_topic,
     node_services_topic,
     node_topic,
     removal_topic,
     service_topic,
 )
+from registry.state.last_changes import LastChanges
 from registry.state.locks import session_locks_topic
 from registry.state.sessions import node_sessions_topic
 from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topic
@@ -37,8 +36,6 @@ from registry.state.topics import ALL, Topic, feed_topic, kv_topic, kv_tree_topi
 ROWS_MAX: Final = 5_000
 #: The same limit for keys, which change much faster.
 KEY_ROWS_MAX: Final = 20_000
-#: The limit on the total length of the remembered names, per kind of topic.
-NAMES_LENGTH_MAX: Final = 4 << 20
 
 #: The parts that a client can follow: one item (a key, a service, a node), or all items of a kind.
 RecentKind = Literal[
@@ -71,11 +68,10 @@ TOPIC_KINDS: Final[dict[RecentKind, tuple[str, ...]]] = {
     "feed": _topic_kinds(feed_topic("")),
 }
 
-#: The kinds of topics whose recent changes are remembered. No client follows the "instances"
-#: topics, but the server's caches ask for them through `names_after`.
+#: The kinds of topics whose recent changes are remembered.
 _KEPT_KINDS: Final = {
     _TREE,
-    *_topic_kinds(instances_topic(""), removal_topic("node", ""), removal_topic("service", "")),
+    *_topic_kinds(removal_topic("node", ""), removal_topic("service", "")),
     *chain(*TOPIC_KINDS.values()),
 }
 
@@ -99,38 +95,6 @@ class Followed(msgspec.Struct, frozen=True, array_like=True):
 _Changes = dict[Followed, tuple[bytes, ...] | None]
 
 
-class _LastIndexes:
-    """Maps each recently changed key or name to the index of its last change, oldest first."""
-
-    __slots__ = ("_length", "_rows", "_rows_max", "since")
-
-    def __init__(self, since: int, rows_max: int) -> None:
-        self._rows_max = rows_max
-        #: The table has all changes after this index.
-        self.since = since
-        self._rows: OrderedDict[Any, int] = OrderedDict()
-        self._length = 0
-
-    def note(self, name: str | bytes, index: int) -> None:
-        if name not in self._rows:
-            self._length += len(name)
-        self._rows[name] = index
-        self._rows.move_to_end(name)
-        while len(self._rows) > self._rows_max or self._length > NAMES_LENGTH_MAX:
-            oldest, self.since = self._rows.popitem(last=False)
-            self._length -= len(oldest)
-
-    def has_changed(self, name: str | bytes, index: int) -> bool:
-        return self._rows.get(name, 0) > index
-
-    def after(self, index: int) -> Iterator[Any]:
-        """The names that changed after `index`, latest first."""
-        return (name for name, _ in takewhile(lambda row: row[1] > index, self.latest()))
-
-    def latest(self) -> Iterator[tuple[Any, int]]:
-        return reversed(self._rows.items())
-
-
 class RecentChanges:
     """The recent changes that one server has applied."""
 
@@ -139,7 +103,7 @@ class RecentChanges:
 
     def _reset(self, index: int) -> None:
         self._last = {
-            kind: _LastIndexes(index, KEY_ROWS_MAX if kind == _KEY else ROWS_MAX)
+            kind: LastChanges(index, KEY_ROWS_MAX if kind == _KEY else ROWS_MAX)
             for kind in _KEPT_KINDS
         }
 
@@ -188,22 +152,6 @@ class RecentChanges:
             return None
         names = {name for last in tables for name in islice(last.after(index), count_max + 1)}
         return names if len(names) <= count_max else None
-
-    @property
-    def keys_since(self) -> int:
-        return self._last[_KEY].since
-
-    def latest_keys(self) -> Iterator[tuple[bytes, int]]:
-        """Yield (key, index) for the keys that changed after `keys_since`, newest first.
-
-        The index is the last one of the batch in which the key changed.
-        """
-        return self._last[_KEY].latest()
-
-    def has_more_after(self, index: int, part: Followed, count: int) -> bool:
-        """Whether over `count` items of `part.kind` changed after `index`. Ignores `part.name`."""
-        tables = (self._last[kind] for kind in TOPIC_KINDS[part.kind])
-        return any(True for last in tables for _ in islice(last.after(index), count, None))
 
     def _keys_after(self, index: int, parts: Collection[Followed], keys_max: int) -> _Changes:
         keys = self._last[_KEY]

@@ -1,8 +1,9 @@
 """Encodes the results of commands and queries, for answers from another server.
 
-The return annotation of `apply`, `run`, `rows` or `find` determines the decoder, so a new command
-or query needs no code here. Any result can be a `Refused` instead. Only the rows of a transaction
-need a special form: they are records of several types, which MessagePack does not distinguish.
+The return annotation of `apply`, `run` or `find`, or the row type of a `Listing`, determines the
+decoder, so a new command or query needs no code here. Any result can be a `Refused` instead. Only
+the rows of a transaction need a special form: they are records of several types, which MessagePack
+does not distinguish.
 """
 
 import functools
@@ -15,6 +16,8 @@ import msgspec
 
 from registry.errors import Corrupt
 from registry.state.base import Command, Listing, Query, Refused
+from registry.state.lists.memory import Decode
+from registry.state.lists.pages import page_decoder
 from registry.state.txn import KvResult, TxnError, TxnOutcome
 from registry.values.catalog import Check, Node, Service
 from registry.values.fields.annotations import return_type
@@ -86,8 +89,7 @@ def result_type(kind: type[Command] | type[Query]) -> Any:
     if issubclass(kind, Command):
         found = return_type(kind.apply)
     elif issubclass(kind, Listing):
-        rows = kind.rows_as if kind.rows is Listing.rows else kind.rows
-        found = types.GenericAlias(list, typing.get_args(return_type(rows))[0])
+        found = types.GenericAlias(list, kind.row_type())
     else:  # a query returns (index, value); take the type of the value
         run = kind.run_as if kind.run is Query.run else kind.run
         _, found = typing.get_args(return_type(getattr(kind, "find", run)))
@@ -105,6 +107,20 @@ def value_decoder(kind: type[Command] | type[Query]) -> Callable[[msgspec.Raw], 
         decode = msgspec.msgpack.Decoder(_Outcome).decode
         return lambda raw: _from_wire(decode(raw))
     return msgspec.msgpack.Decoder(wanted).decode
+
+
+@functools.cache
+def pages_decoder(kind: type[Query]) -> Decode[Any]:
+    """Return the decoder of the pages of a query whose result is a list."""
+    return page_decoder(typing.get_args(result_type(kind))[0])
+
+
+def encoded_value(raw: bytes) -> bytes:
+    """Return the value in the result of `encode_envelope`. Raises `Corrupt` if it is invalid."""
+    try:
+        return bytes(_envelope_decoder.decode(raw).value)
+    except msgspec.MsgspecError as error:
+        raise Corrupt(f"not a result: {error}") from error
 
 
 def _to_wire(outcome: TxnOutcome) -> _Outcome:

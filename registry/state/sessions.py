@@ -19,12 +19,12 @@ catalog.
 """
 
 import uuid
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final, override
 
 import msgspec
 
-from registry.acl.permissions import ALL_PERMISSIONS, Permissions
+from registry.acl.permissions import Permissions
 from registry.enums import is_one_of
 from registry.state import kv
 from registry.state.acl.declarations import (
@@ -33,14 +33,16 @@ from registry.state.acl.declarations import (
     rows_where,
     validate_stored,
 )
-from registry.state.base import Command, Listing, Query, Refused, Transaction, max_index
+from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.permissions import (
     validate_on_node,
 )
 from registry.state.catalog.records import fold, get_check, get_node
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Pair, Records, Source
 from registry.state.tables import PlainRows, Table, rows_under, text_key, u64_row
 from registry.state.topics import Topic, table_topic
-from registry.storage.keys import STATE, decode_u64, encode_parts, encode_u64
+from registry.storage.keys import STATE, decode_u64, encode_part, encode_parts, encode_u64
 from registry.storage.store import Reader, prefix_stop
 from registry.values.catalog import CRITICAL
 from registry.values.session import DELETE, RELEASE, Behavior, ServiceCheck, Session
@@ -176,16 +178,6 @@ def _mark_changed(tx: Transaction, key: str, session: Session) -> None:
 
 def _may_read(permissions: Permissions, session: Session) -> bool:
     return permissions.allows("session", session.node, "read")
-
-
-def _readable(
-    permissions: Permissions, reader: Reader, sessions: Iterable[Session]
-) -> Generator[Session, None, int]:
-    """Yield the sessions that the token may read, and return the index of their listing."""
-    if permissions is not ALL_PERMISSIONS:
-        sessions = (each for each in sessions if _may_read(permissions, each))
-    yield from sessions
-    return max_index(reader, _INDEX)
 
 
 def _writes_session(
@@ -337,37 +329,53 @@ class SessionInfo(Query[list[Session] | Refused], tag="session-info", frozen=Tru
         return () if loose_uuid_error(self.id) else (_session_topic(_normalized_id(self.id)),)
 
 
-class SessionList(Listing[Session], tag="session-list", frozen=True, kw_only=True):
-    """All sessions, in the order of their ids."""
+class _SessionsBelow(Source[Session], frozen=True):
+    """The sessions to which the index rows with a prefix lead."""
 
-    waits_for = (table_topic("sessions"),)
+    item = Session
 
+    @override
+    def read(self, reader: Reader, pairs: list[Pair]) -> list[msgspec.Raw]:
+        cut = len(self.prefix)
+        found = (reader.get(SESSIONS.prefix + encode_part(key[cut:])) for key, _ in pairs)
+        return [msgspec.Raw(raw) for raw in found if raw is not None]
+
+
+class _SessionListing(PagedList[Session], frozen=True, kw_only=True):
     filtered_by = ("session",)
+    agents_keep_pages = True
     authorize = any_token
     visible = rows_where(_may_read)
 
     @override
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Session, None, int]:
-        return _readable(permissions, reader, SESSIONS.scan(reader))
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, _INDEX)
 
 
-class SessionsOfNode(Listing[Session], tag="session-node", frozen=True, kw_only=True):
+class SessionList(_SessionListing, tag="session-list", frozen=True, kw_only=True):
+    """All sessions, in the order of their ids."""
+
+    waits_for = (table_topic("sessions"),)
+
+    @override
+    def source(self) -> Source[Session]:
+        return Records.of(SESSIONS)
+
+
+class SessionsOfNode(_SessionListing, tag="session-node", frozen=True, kw_only=True):
     """The sessions of one node, in the order of their ids."""
 
     node: str
 
-    filtered_by = ("session",)
     uses_subject_index = True
-    authorize = any_token
-    visible = rows_where(_may_read)
 
     @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and hides_name(permissions, "session", self.node)
 
     @override
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Session, None, int]:
-        return _readable(permissions, reader, sessions_of_node(reader, self.node))
+    def source(self) -> Source[Session]:
+        return _SessionsBelow(_NODES + encode_parts(fold(self.node)))
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:

@@ -33,12 +33,12 @@ class Table[T: msgspec.Struct]:
         self.snapshot_type = snapshot_type
         self.prefix = STATE + encode_parts(name)
         self.encode: Callable[[T], bytes] = msgspec.msgpack.Encoder().encode
-        self._record = record
+        self.record = record
 
     @cached_property
     def decode(self) -> Callable[[bytes], T]:
         """The decoder of rows. It is built lazily, because client agents never need it."""
-        return msgspec.msgpack.Decoder(self._record).decode
+        return msgspec.msgpack.Decoder(self.record).decode
 
     def key(self, *parts: str) -> bytes:
         if not parts or "\0" in "".join(parts):

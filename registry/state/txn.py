@@ -358,7 +358,7 @@ def _readable_keys(
     for prefix in sorted(prefixes):
         if outer is None or not prefix.startswith(outer):
             outer = prefix
-            found += starmap(KvResult, KvList(prefix=prefix).rows_as(permissions, reader))
+            found += starmap(KvResult, KvList(prefix=prefix).run_as(permissions, reader)[1])
     return found
 
 

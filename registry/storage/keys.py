@@ -37,6 +37,11 @@ def encode_parts(*parts: str | bytes) -> bytes:
     return b"".join(map(encode_part, parts))
 
 
+def table_of(key: bytes) -> bytes:
+    """Return the start of a key up to its first separator, which names its table."""
+    return key.partition(SEPARATOR)[0]
+
+
 #: Encodes a number as eight big-endian bytes, so that keys sort by number.
 encode_u64: Callable[[int], bytes] = struct.Struct(">Q").pack
 decode_u64: Callable[[bytes], int] = int.from_bytes

@@ -539,14 +539,15 @@ class RocksSnapshot:
             try:
                 _seek(cursor, start, stop, reverse)
                 step = cursor.prev if reverse else cursor.next
-                while (key := cursor.key()) is not None:  # an invalid cursor has no key
+                key_of, value_of = cursor.key, cursor.value
+                while (key := key_of()) is not None:  # an invalid cursor has no key
                     if key < start if reverse else stop is not None and key >= stop:
                         return run, True
-                    if len(run) == pairs_max or size >= _RUN_BYTES_MAX:
+                    if not pairs_max or size >= _RUN_BYTES_MAX:
                         return run, False
-                    value = cursor.value()
-                    run.append((key, value))
+                    run.append((key, value := value_of()))
                     size += len(value)
+                    pairs_max -= 1
                     step()
                 if not _gave_up(cursor):
                     return run, True

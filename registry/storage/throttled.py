@@ -6,6 +6,10 @@ from registry.runtime.background import Throttle
 from registry.storage.store import Reader, Snapshot
 
 
+class TakesLong(Exception):
+    """A read on the event loop has reached its time limit, and must move to the background."""
+
+
 class ThrottledReader:
     """A snapshot for reads in the background. `throttle` lets other work run between the rows."""
 
@@ -34,6 +38,9 @@ class ThrottledReader:
     def through[T](self, rows: Iterable[T]) -> Iterator[T]:
         return self.throttle.through(rows)
 
+    def step(self) -> None:
+        self.throttle.step()
+
 
 def through[T](reader: Reader, rows: Iterable[T]) -> Iterable[T]:
     """Iterate over `rows`, with pauses for the event loop if `reader` is throttled."""
@@ -42,6 +49,11 @@ def through[T](reader: Reader, rows: Iterable[T]) -> Iterable[T]:
 
 
 def step(reader: Reader) -> None:
-    """End a read's first slice if its time is up. Call it between lookups of large records."""
+    """Pause, or end a read's first slice, if its time is up. Call it between costly steps."""
     if paced := getattr(reader, "step", None):
         paced()
+
+
+def is_on_event_loop(reader: Reader) -> bool:
+    """Whether the read is in its first slice."""
+    return bool(getattr(reader, "is_on_event_loop", False))

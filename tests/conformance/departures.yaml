@@ -260,8 +260,8 @@
             CreateIndex: <index:1>
             ModifyIndex: <index:1>
 
-- what: The list of tokens has `SecretID`, which is `<hidden>` without acl write
-  why: Today's Consul has it, and newer clients use it
+- what: The list of tokens has `SecretID`, which is `<hidden>` without acl write, and is ordered by `AccessorID`
+  why: Today's Consul has the field, and newer clients use it; an order by secret would need the whole list in each read
   cases:
     ay-create:
       6:

@@ -23,19 +23,16 @@ import msgspec
 import pytest
 
 from registry.errors import PermissionDenied
-from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
 from registry.features.console.state import overview
-from registry.features.console.summary_cache import SummaryCache
 from registry.features.kv.versions.queries import PRESENT
 from registry.features.queries.definitions import PreparedQuery, ServiceQuery
 from registry.features.timeline import storage as timeline
 from registry.runtime.background import Throttle, Unthrottled
 from registry.server import long_reads
 from registry.server.acl.authorizer import Authorizer
-from registry.server.reads import list_cache, paged_cache
 from registry.server.reads.read_runner import Reads
 from registry.server.secrets.keeper import SecretKeeper, SecretSettings
-from registry.state import recent_changes
+from registry.state import key_listings, recent_changes
 from registry.state.acl.declarations import any_token, rows_where, unfiltered
 from registry.state.acl.grants import Grant, RuleText, permissions_of
 from registry.state.backup.dump import STATE_STOP
@@ -43,6 +40,9 @@ from registry.state.base import Query, ReadOptions, Refused
 from registry.state.catalog import lookup
 from registry.state.catalog.permissions import may_read_node
 from registry.state.catalog.records import NODES, node_topic
+from registry.state.lists import memory, sources
+from registry.state.lists.kept import KeptLists
+from registry.state.lists.query import PagedList
 from registry.state.machine import SCHEMA
 from registry.state.memory_query import MemoryQuery
 from registry.state.recent_changes import Followed
@@ -169,7 +169,6 @@ def reads_of(replica: Replica) -> Reads:
         default_policy="deny",
         key_list_policy=False,
     )
-    health = (each(machine, lambda: START_MS) for each in (ServiceHealthCache, NodeHealthCache))
     return Reads(
         machine,
         AlwaysLeader(machine),
@@ -178,15 +177,16 @@ def reads_of(replica: Replica) -> Reads:
         secrets=SecretKeeper(SecretSettings()),
         acl_mode_check=None,
         has_own_checks=None,
-        caches=[*health, SummaryCache(machine)],
     )
 
 
 async def cost_of(replica: Replica, query: Query, token: str, clock: CallClock) -> Cost:
-    """The cost of a read. `ListCache` fills up over several reads, so the dearest one counts."""
+    """The cost of a read. The first read of a list keeps pages, so the dearer of two counts."""
     reads = reads_of(replica)
+    replica.machine.lists = KeptLists(replica.machine.index)
+    memory.PAGE_MEMORY.clear()
     costs = []
-    for _ in range(3 if hasattr(query, "named_rows") else 1):
+    for _ in range(2 if isinstance(query, PagedList) else 1):
         clock.calls = 0
         gc.collect(0)
         tracemalloc.start()
@@ -226,11 +226,14 @@ States = list[tuple[Replica, str]]
 
 #: The limits of shared caches and buffers, lowered so that both states reach them.
 LIMITS = (
-    (list_cache, "ROWS_MAX", 40),
     (lookup, "PROXIES_MAX", 40),
     (overview, "KEYS_NAMED_MAX", 40),
-    (paged_cache, "BYTES_MAX", 4096),
-    (paged_cache, "PAGE_BYTES", 2048),
+    (memory, "BYTES_MAX", 16384),
+    (sources, "USUAL_BYTES", 4096),
+    (sources, "_FIRST_ROWS", 8),
+    (sources, "_LOOKUPS_MAX", 16),
+    (sources.Source, "rows_max", 16),
+    (key_listings._Names, "rows_max", 16),
     (recent_changes, "ROWS_MAX", 40),
     (recent_changes, "KEY_ROWS_MAX", 40),
     (rocks, "_RUN_PAIRS_MAX", 8),

@@ -167,8 +167,6 @@ class ServerRole(AgentRole):
                 ),
                 OwnFindingsCall: lambda _, call: self._self_checks.own(call),
             }
-            extensions = plugins.from_features(agent_hook, config)
-            caches = [create(machine) for each in extensions for create in each.query_caches]
             self.server = build_server(
                 settings,
                 store,
@@ -176,7 +174,6 @@ class ServerRole(AgentRole):
                 host,
                 calls=calls,
                 extend=lambda parts: plugins.from_features(server_hook, parts),
-                caches=caches,
             )
         self.backend = self.server
         self.limited_backend = LimitedServer(self.server, config, self._limits, metrics)
@@ -199,6 +196,7 @@ class ServerRole(AgentRole):
         if (ends := self._restart_note.read(deletes=True)) is not None:
             left_s = min(ends - time.time(), RESTART_GRACE_S_MAX)
             self.server.reconciler.liveness.returned_from_restart(left_s)
+        extensions = plugins.from_features(agent_hook, config)
         gauges = [measure for each in extensions for measure in each.state_gauges]
         ServerGauges(self.server, metrics, gauges)
         self._self_checks: SelfChecks = SelfChecks(self.server, self.pools, agent)

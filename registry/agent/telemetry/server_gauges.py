@@ -111,10 +111,13 @@ class ServerGauges:
         machine = self._server.machine
         if (index := machine.applied_index) == self._counted_index:
             return
-        measures = self._state.measure_at(machine.index, machine.recent), *self._measures
-        gauges = await read_on_snapshot(
-            machine.snapshot(), lambda reader: [it for each in measures for it in each(reader)]
-        )
+        with_lists = machine.lists.at_present()
+
+        def measure(reader: Reader) -> list[StateGauge]:
+            measures = self._state.measure, *self._measures
+            return [gauge for each in measures for gauge in each(with_lists(reader))]
+
+        gauges = await read_on_snapshot(machine.snapshot(), measure)
         self._counted_index = index
         if self._state.instances is not self._shown_instances:
             self._shown_instances = self._state.instances

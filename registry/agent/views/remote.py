@@ -164,7 +164,7 @@ class RemoteView(CachedView):
         return Follow(self.number, self.key[0], self.token, self.digest, self.position, is_former)
 
     def add(self, piece: Piece) -> None:
-        self.draft = self.draft or Draft(type(self.query), self.result.value)
+        self.draft = self.draft or Draft(self.query, self.result.value)
         self.draft.add(piece)
 
     def confirm(self, current: Current) -> None:

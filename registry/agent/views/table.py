@@ -16,7 +16,7 @@ from registry.server.views.rows import RESULT_BYTES_MAX
 #: The encoded query, and the token.
 ViewKey = tuple[bytes, str]
 
-#: Decoded rows need this many times as much memory as their encoded form.
+#: Decoded rows, with their pages, need this many times as much memory as their encoded form.
 _OBJECT_FACTOR: Final = 6
 #: The memory of a view without rows.
 _VIEW_BYTES: Final = 2048

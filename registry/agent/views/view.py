@@ -10,11 +10,10 @@ from registry.agent.protocols import Backend
 from registry.agent.views.freshness import ANY_AGE, RequiredFreshness, may_answer
 from registry.agent.views.own_changes import OwnChanges
 from registry.enums import ReadMode
-from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.state.acl.grants import Grant
 from registry.state.base import Query, ReadOptions, ReadResult
-from registry.state.pages import Pages
+from registry.state.lists.pages import Pages
 from registry.values.telemetry.publisher import Publisher
 
 #: The longest wait of one blocking read.
@@ -212,6 +211,5 @@ class Views:
         )
         result = await self.backend.read(query, options, token)
         if isinstance(result.value, Pages):
-            rows = await in_background(result.value.read_all)
-            return replace(result, value=cast("T", rows))
+            return replace(result, value=cast("T", await result.value.read_shared()))
         return result

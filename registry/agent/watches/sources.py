@@ -74,7 +74,7 @@ async def _blocking_reads(caller: Caller, watch: WatchDefinition) -> Results:
     query = _QUERIES[watch.type](watch)
     mode: ReadMode = "stale" if watch.stale else "default"
     options = ReadOptions(datacenter=caller.datacenter, mode=mode, wait_ms=int(WAIT_S * 1000))
-    # Only the names and tags of these are shown, which a server remembers for each page.
+    # Only the names and tags of these are shown, which are cached for each page.
     options = replace(options, takes_pages=isinstance(query, ListInstances))
     index = 0
     permissions = await _known_permissions(caller)

@@ -6,9 +6,6 @@ The UI itself is in `registry/ui`. It also uses the ordinary API and `/v1/stream
     panels          the pages that plugins add, with `panel_page` and `panel_frame`
     endpoints/      what the UI requests beyond the API
     state/          the tables, commands and queries of these endpoints
-    health_cache    on each server: the health of all services and nodes, with its history
-    summary_cache   on each server: the summaries of all services
 
-An agent that disables this feature serves no UI. A server then answers summaries from its store,
-more slowly.
+An agent that disables this feature serves no UI.
 """

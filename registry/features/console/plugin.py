@@ -1,9 +1,7 @@
-"""Adds the backend of the web UI to the state, the server, the agent and the HTTP API."""
+"""Adds the backend of the web UI to the state and the HTTP API."""
 
 from types import ModuleType
 
-from registry.agent.extensions import AgentExtension, agent_hook
-from registry.config.values import AgentConfig
 from registry.config.web_ui import serves_ui
 from registry.http.extensions import HttpExtension, HttpParts, http_hook
 from registry.state.extensions import state_hook
@@ -14,24 +12,6 @@ def registry_state() -> list[ModuleType]:
     from registry.features.console.state import availability, health, overview, search, times
 
     return [availability, health, overview, search, times]
-
-
-@agent_hook
-def registry_agent(config: AgentConfig) -> AgentExtension:
-    if not config.server:
-        return AgentExtension()
-    from registry.features.console.health_cache import NodeHealthCache, ServiceHealthCache
-    from registry.features.console.summary_cache import SummaryCache
-    from registry.runtime.wall_clock import now_ms
-
-    warms_up = config.ui_config.enabled and not config.dev_mode  # in dev mode there is no data yet
-    return AgentExtension(
-        query_caches=[
-            lambda machine: ServiceHealthCache(machine, now_ms),
-            lambda machine: NodeHealthCache(machine, now_ms),
-            lambda machine: SummaryCache(machine, warms_up=warms_up),
-        ],
-    )
 
 
 @http_hook

@@ -89,6 +89,8 @@ REPLY_BYTES_MAX = 16 << 20
 
 #: The estimated memory overhead of a cached reply, and of each record in it.
 _ENTRY_BYTES, _RECORD_BYTES = 768, 192
+#: The most answers of a reply that are measured.
+_MEASURED_MAX = 512
 
 _CLASSES = (RdataClass.IN, RdataClass.ANY)
 
@@ -410,9 +412,14 @@ def _next_step(resume: Callable[[], Step]) -> Step | Reply | None:
 
 
 def _size(reply: Reply) -> int:
-    records = [record for each in reply.answers for record in (each.record, *each.additional)]
-    records += [*reply.authority, *reply.additional]
-    return _ENTRY_BYTES + sum(_RECORD_BYTES + len(each.owner) + len(each.body) for each in records)
+    """Estimate the memory of a reply. The answers of a large pool are taken to be alike."""
+    every = len(reply.answers) // _MEASURED_MAX + 1
+    answers = [it for each in reply.answers[::every] for it in (each.record, *each.additional)]
+    sizes = [
+        sum(_RECORD_BYTES + len(each.owner) + len(each.body) for each in records)
+        for records in (answers, [*reply.authority, *reply.additional])
+    ]
+    return _ENTRY_BYTES + every * sizes[0] + sizes[1]
 
 
 def _log(request: DnsRequest, took_ns: int) -> None:

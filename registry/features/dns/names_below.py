@@ -1,6 +1,5 @@
 """Queries that tell DNS whether a name without records has other names below it (RFC 8020)."""
 
-import ipaddress
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Literal, override
@@ -9,7 +8,8 @@ from registry.acl.permissions import Permissions
 from registry.enums import OpenEnum
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import CachePolicy, Query, max_index
-from registry.state.catalog.permissions import may_read_node, may_read_service
+from registry.state.catalog.addresses import owners_below
+from registry.state.catalog.permissions import may_read_node, may_read_node_name, may_read_service
 from registry.state.catalog.records import (
     ADDRESSES_TOPIC,
     DOTTED_SERVICES_TOPIC,
@@ -19,17 +19,17 @@ from registry.state.catalog.records import (
     dotted_nodes_topic,
     fold,
 )
+from registry.state.lists.kept import pieces_of
+from registry.state.lists.sources import Converted
 from registry.state.topics import Topic
 from registry.storage.store import Reader, prefix_stop
-from registry.values.catalog import Service, ip_of
+from registry.values.catalog import Node, Service
 
 
 class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
     """Returns whether any DNS name ends in `.NAME`.
 
     `kind` selects the names of nodes ("node"), or the reverse names of addresses ("address").
-
-    The query scans a table. `NameFilter` avoids the scan if no such name exists.
     """
 
     kind: OpenEnum[Literal["node", "address"]]
@@ -42,19 +42,13 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
 
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, bool]:
-        ending = f".{fold(self.name)}"
         if self.kind == "node":
-            nodes = (each for each in NODES.scan(reader) if fold(each.node).endswith(ending))
-            found = any(may_read_node(permissions, each) for each in nodes)
+            found = any(may_read_node_name(permissions, it) for it in self._nodes(reader))
         else:
-            found = any(
-                self._holds(each.address) and may_read_node(permissions, each)
-                for each in NODES.scan(reader)
-            ) or any(
-                self._holds(each.address)
-                and may_read_service(permissions, each)
-                and may_read_node(permissions, each)
-                for each in SERVICES.scan(reader)
+            nodes, services = (owners_below(reader, it, self.name) for it in (NODES, SERVICES))
+            found = any(may_read_node(permissions, each) for each in nodes) or any(
+                may_read_service(permissions, each) and may_read_node(permissions, each)
+                for each in services
             )
         return max_index(reader, "nodes", "services"), found
 
@@ -62,11 +56,17 @@ class HasNamesBelow(Query[bool], tag="names-below", frozen=True, kw_only=True):
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (dotted_nodes_topic(self.name) if self.kind == "node" else ADDRESSES_TOPIC,)
 
-    def _holds(self, address: str) -> bool:
-        """Whether the address's reverse DNS name is `name`, or below it."""
-        if (ip := ip_of(address)) is None:
-            return False
-        return f".{ipaddress.ip_address(ip).reverse_pointer}".endswith(f".{self.name}")
+    def _nodes(self, reader: Reader) -> Iterator[str]:
+        """Yield the names of the nodes below `name`. Most pages are ruled out by their bytes."""
+        ending = f".{fold(self.name)}\n"
+        source = Converted.of(NODES, tuple[str, str], _dotted_names)
+        for piece in pieces_of(reader, source):
+            if ending.encode("utf-8", "replace") in piece:
+                yield from (name for text, name in source.decode(piece) if text.endswith(ending))
+
+
+def _dotted_names(reader: Reader, nodes: Iterator[Node]) -> Iterator[tuple[str, str]]:
+    return ((f"{fold(each.node)}\n", each.node) for each in nodes if "." in each.node)
 
 
 class DottedServices(Query[list[str]], tag="dotted-services", frozen=True, kw_only=True):

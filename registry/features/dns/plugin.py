@@ -20,11 +20,7 @@ def registry_state() -> list[ModuleType]:
 def registry_agent(config: AgentConfig) -> AgentExtension:
     from registry.features.dns.metrics import METRICS
 
-    if not config.server:
-        return AgentExtension(metrics=METRICS)
-    from registry.features.dns.name_filter import NameFilter
-
-    return AgentExtension(metrics=METRICS, query_caches=[NameFilter])
+    return AgentExtension(metrics=METRICS)
 
 
 @http_hook

@@ -65,7 +65,7 @@ class Record(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     target: WireName = b""
 
 
-class AnswerRecord(msgspec.Struct, frozen=True, gc=False):
+class AnswerRecord(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     """A record of the answer section and its additional records. Truncation drops them together."""
 
     record: Record
@@ -240,13 +240,3 @@ def _txt_data(text: str) -> bytes:
     raw = text.encode("utf-8", "replace")
     cuts = range(0, len(raw) or 1, _TXT_BYTES_MAX)
     return name_bytes(raw[at : at + _TXT_BYTES_MAX] for at in cuts)
-
-
-def distinct(records: Iterable[Record], limit: int | None = None) -> list[Record]:
-    """Return the first `limit` distinct records. Instances on one node may give duplicates."""
-    found: dict[Record, None] = {}
-    for record in records:
-        if len(found) == limit:
-            break
-        found.setdefault(record)
-    return list(found)

@@ -23,10 +23,10 @@ instances, from which `draw` picks a random few for each response. Randomness co
 import random
 import string
 from bisect import bisect
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
-from itertools import accumulate, pairwise
+from functools import cache, cached_property
+from itertools import accumulate, islice, pairwise
 from typing import Any
 
 import dns.name
@@ -55,17 +55,15 @@ from registry.features.dns.names_below import (
     has_services_below,
     is_listed,
 )
+from registry.features.dns.offer import Offer
 from registry.features.dns.records import ASKED, AnswerRecord, InstanceAddress, Record, WireName
 from registry.features.dns.rules import Rules, ttl_seconds
 from registry.state.base import Query
+from registry.state.catalog.addresses import AddressOwners, FindAddress
 from registry.state.catalog.health import ServiceHealth
 from registry.state.catalog.lookup import has_tags, wanted_tags
-from registry.state.catalog.queries import (
-    AddressOwners,
-    FindAddress,
-    NodeServices,
-    NodeServicesResult,
-)
+from registry.state.catalog.queries import NodeServices, NodeServicesResult
+from registry.state.lists.pages import by_page
 from registry.values.catalog import SERVERS_SERVICE_ID, InstanceHealth, Node
 from registry.values.health import traffic
 
@@ -83,7 +81,8 @@ RECORDS_MAX = 4096
 #: limit.
 SRV_POOL_MAX = 512
 
-_NODE_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME, RdataType.TXT)
+_ADDRESS_TYPES = (RdataType.A, RdataType.AAAA, RdataType.ANY, RdataType.CNAME)
+_NODE_TYPES = (*_ADDRESS_TYPES, RdataType.TXT)
 _TRANSFERS = (RdataType.AXFR, RdataType.IXFR)
 
 
@@ -187,7 +186,8 @@ def draw(reply: Reply, records_max: int, rng: random.Random) -> Reply:
     if cuts := reply.cuts:
         pool = pool[: bisect(cuts, rng.random() * cuts[-1]) + 1]
         count = min(count, len(pool))
-    return Reply(_sample(pool, count, rng), are_instances=True, fails_open=reply.fails_open)
+    drawn = list(islice(_at_random(pool, rng), count))
+    return Reply(drawn, are_instances=True, fails_open=reply.fails_open)
 
 
 def _cuts(weights: Iterable[int]) -> list[int]:
@@ -203,13 +203,13 @@ def _cuts(weights: Iterable[int]) -> list[int]:
     return list(accumulate(count * (weight - lower) for count, (weight, lower) in steps))
 
 
-def _sample[T](items: Sequence[T], count: int, rng: random.Random) -> list[T]:
-    """Like `rng.sample`, at a third of its cost: the first steps of a Fisher-Yates shuffle."""
+def _at_random[T](items: Sequence[T], rng: random.Random) -> Iterator[T]:
+    """Yield the items in random order. Each costs one step of a Fisher-Yates shuffle."""
     pool = list(items)
-    for at in range(count):
+    for at in range(len(pool)):
         other = at + int(rng.random() * (len(pool) - at))
-        pool[at], pool[other] = pool[other], pool[at]
-    return pool[:count]
+        item, pool[other] = pool[other], pool[at]
+        yield item
 
 
 def resolve_unknown(question: Question, rules: Rules, now_s: int) -> Steps[Reply | None]:
@@ -339,7 +339,7 @@ class _Search:
 
     def _shuffled[T](self, items: Sequence[T]) -> list[T]:
         self.is_reusable = False
-        return _sample(items, len(items), self.rng)
+        return list(_at_random(items, self.rng))
 
     # Forms of names
 
@@ -396,42 +396,67 @@ class _Search:
     def _service(self, lookup: Lookup) -> Steps[Reply]:
         lookup, found = yield from choose_reading(lookup, self.rules)
         strict = self.rules.only_passing
-        asked = selected(lookup, found)
-        wanted = traffic.preferred(asked, self.rules.locality, only_passing=strict)
-        if not wanted:
+        self.ttl = self.rules.service_ttl(lookup.name)
+        wanted = self._healthy(lookup, found)
+        if wanted.prefers_zone and self.rules.locality:
+            asked = selected(lookup, found)
+            near = traffic.preferred(asked, self.rules.locality, only_passing=strict)
+            if not any(map(self._has_family, near)):
+                others = filter(self._has_family, asked)
+                near = traffic.preferred(others, self.rules.locality, only_passing=strict) or near
+            wanted = self._offer(near)
+        if not wanted.instances:
             healthy = [each for each in found if traffic.is_healthy(each, only_passing=strict)]
             dotted = yield from _dotted(lookup, is_optional=True)
             below = has_services_below(dotted, ".".join(lookup.labels))
             return self._no_such_name(has_names_below=below or _has_names_below(lookup, healthy))
         if lookup.is_srv_only:
             return self._no_data()
-        self.ttl = self.rules.service_ttl(lookup.name)
-        if len(wanted) < len(asked) and not any(map(self._has_family, wanted)):
-            others = filter(self._has_family, asked)
-            wanted = traffic.preferred(others, self.rules.locality, only_passing=strict) or wanted
-        if is_large := self._exceeds_pool(wanted):
+        if self._exceeds_pool(wanted):
             self.is_reusable &= self.question.records_max < SRV_POOL_MAX and (yield MayKeep())
-        if not self._may_pool(wanted):
-            wanted = self._shuffled(wanted)
-        elif is_large:
-            wanted = _sample(wanted, len(wanted), self.rng)
+        # Host names need a lookup each time.
+        self.is_reusable &= wanted.has_only_ips
         return (yield from self._instances(wanted, lookup.port))
+
+    def _healthy(self, lookup: Lookup, found: list[InstanceHealth]) -> Offer:
+        """Return the healthy instances with the tag and the port of a lookup.
+
+        Only the pages of `found` that have changed are looked at.
+        """
+        strict = self.rules.only_passing
+
+        def offer(rows: Sequence[InstanceHealth]) -> Offer:
+            asked = selected(lookup, rows)
+            return self._offer([it for it in asked if traffic.is_healthy(it, only_passing=strict)])
+
+        question = self._asked, self.rdtype, self.owner, self.ttl, self.is_wan
+        how = Offer, question, lookup.tag, lookup.port, strict
+        return Offer.joined(by_page(found, how, offer, Offer.size))
+
+    def _offer(self, instances: list[InstanceHealth]) -> Offer:
+        wan = self.is_wan
+        hosts = {records.host_of(each, RdataType.SRV, wan=wan) for each in instances}
+        offer = Offer(
+            instances,
+            weights=set(map(traffic.weight_of, instances)),
+            has_only_ips=all(map(records.ip_of, hosts)),
+            fails_open=any(each.fails_open for each in instances),
+            prefers_zone=traffic.zone_percent(instances) is not None,
+        )
+        if self.rdtype in _ADDRESS_TYPES:
+            answer_of = cache(self._address_answer)
+            for each in instances:
+                if answer := answer_of(self._host_of(each)):
+                    offer.add_address(answer, traffic.weight_of(each))
+        return offer
 
     def _has_family(self, instance: InstanceHealth) -> bool:
         """Whether the instance has a host name, or an address of the requested IP family."""
         host = self._host_of(instance)
-        return records.ip_of(host) is None or self._address_record(host) is not None
+        return records.ip_of(host) is None or self._address_answer(host) is not None
 
-    def _exceeds_pool(self, found: list[InstanceHealth]) -> bool:
-        return self.rdtype == RdataType.SRV and len(found) > SRV_POOL_MAX
-
-    def _may_pool(self, found: list[InstanceHealth]) -> bool:
-        """Whether these instances' records can be cached. Host names need a lookup each time."""
-        if not self.is_reusable:
-            return False
-        wan = self.is_wan
-        hosts = {records.host_of(each, RdataType.SRV, wan=wan) for each in found}
-        return all(map(records.ip_of, hosts))
+    def _exceeds_pool(self, offer: Offer) -> bool:
+        return self.rdtype == RdataType.SRV and len(offer.instances) > SRV_POOL_MAX
 
     def _find(self, lookup: Lookup) -> Steps[Reply]:
         self.is_reusable = False
@@ -448,13 +473,12 @@ class _Search:
         if len(near) < len(found.in_all_zones) and not any(map(self._has_family, near)):
             others = list(filter(self._has_family, found.in_all_zones))
             near = traffic.nearest(others, (), request.locality) or near
-        instances = near if found.is_sorted else self._shuffled(near)
         if found.ttl_ns is None:
             self.ttl = self.rules.service_ttl(found.service)
         else:
             self.ttl = ttl_seconds(found.ttl_ns)
         self.datacenter = found.datacenter or self.datacenter
-        return (yield from self._instances(instances, is_sorted=found.is_sorted))
+        return (yield from self._instances(self._offer(near), is_sorted=found.is_sorted))
 
     def _address(self, digits: str) -> Reply:
         rdtype = {8: RdataType.A, 32: RdataType.AAAA}.get(len(digits))
@@ -467,29 +491,34 @@ class _Search:
 
     # Instances
 
-    def _instances(
-        self, found: list[InstanceHealth], port: str = "", *, is_sorted: bool = False
-    ) -> Steps[Reply]:
+    def _instances(self, offer: Offer, port: str = "", *, is_sorted: bool = False) -> Steps[Reply]:
         """Build the reply for these instances.
 
         A reply that will be cached has all of them, up to `SRV_POOL_MAX` for SRV. Any other reply
-        has only as many as one response needs.
+        has only as many as one response needs, in random order.
 
-        `port` is the name of a port. With `is_sorted`, the given order wins over the weights.
+        `port` is the name of a port. With `is_sorted`, the order wins over chance and weights.
         """
-        limit = len(found) if self.is_reusable else self.question.records_max + 1
+        limit = len(offer.instances) if self.is_reusable else self.question.records_max + 1
         answers = []
         most = limit
-        is_cut = self.is_reusable and self._exceeds_pool(found)
+        is_cut = self.is_reusable and self._exceeds_pool(offer)
+        keeps_order = is_sorted or (self.is_reusable and not is_cut)
         if self.rdtype == RdataType.SRV:
+            found = offer.instances if keeps_order else _at_random(offer.instances, self.rng)
             answers = yield from self._srv(found, port, SRV_POOL_MAX if is_cut else limit)
-        elif self.rdtype in _NODE_TYPES and self.rdtype != RdataType.TXT:
-            if len(set(map(traffic.weight_of, found))) > 1:
-                found = list(filter(traffic.weight_of, found))
-                if not is_sorted:
-                    return (yield from self._by_weight(found))
+        elif self.rdtype in _ADDRESS_TYPES:
+            is_weighted = len(offer.weights) > 1
+            answers = [it for it, weight in offer.addresses.items() if weight or not is_weighted]
             most = min(limit, self.rules.a_record_limit or limit)
-            answers = yield from self._addresses(found, limit if self.is_reusable else most)
+            if not answers:
+                answers = yield from self._alias(offer, is_sorted=is_sorted)
+            elif is_weighted and not is_sorted:
+                return self._by_weight(offer, answers)
+            elif not self.is_reusable:
+                answers = list(
+                    islice(answers if is_sorted else _at_random(answers, self.rng), most)
+                )
         if not answers:
             return self._no_data()
         return Reply(
@@ -497,49 +526,49 @@ class _Search:
             are_instances=True,
             draws_max=min(most, len(answers)) if self.is_reusable else 0,
             is_sample=is_cut and len(answers) == SRV_POOL_MAX,
-            fails_open=any(each.fails_open for each in found),
+            fails_open=offer.fails_open,
         )
 
-    def _by_weight(self, found: list[InstanceHealth]) -> Steps[Reply]:
-        """Answer with weighted addresses. A shared address gets its instances' highest weight."""
-        weights: dict[Record, int] = {}
-        for each in sorted(found, key=traffic.weight_of, reverse=True):
-            if record := self._address_record(self._host_of(each)):
-                weights.setdefault(record, traffic.weight_of(each))
-        if not weights:  # no IP address at all: answer with the first host name as an alias
-            found = traffic.in_weighted_order(found, self.rng.random)
-            return (yield from self._instances(found, is_sorted=True))
+    def _by_weight(self, offer: Offer, answers: list[AnswerRecord]) -> Reply:
+        answers.sort(key=offer.addresses.__getitem__, reverse=True)
         pool = Reply(
-            list(map(AnswerRecord, weights)),
+            answers,
             are_instances=True,
-            draws_max=self.rules.a_record_limit or len(weights),
-            cuts=_cuts(weights.values()),
-            fails_open=any(each.fails_open for each in found),
+            draws_max=self.rules.a_record_limit or len(answers),
+            cuts=_cuts(map(offer.addresses.__getitem__, answers)),
+            fails_open=offer.fails_open,
         )
         return pool if self.is_reusable else draw(pool, self.question.records_max, self.rng)
+
+    def _alias(self, offer: Offer, *, is_sorted: bool) -> Steps[list[AnswerRecord]]:
+        """Return one host name as the only alias, for instances without a suitable address.
+
+        A CNAME excludes other records of its name (RFC 1034, 3.6.2).
+        """
+        found: Iterable[InstanceHealth] = offer.instances
+        if len(offer.weights) > 1:
+            found = filter(traffic.weight_of, found)
+            found = found if is_sorted else traffic.in_weighted_order(found, self.rng.random)
+        elif not is_sorted:
+            found = _at_random(offer.instances, self.rng)
+        names = (host for host in map(self._host_of, found) if host and not records.ip_of(host))
+        if (name := next(names, None)) is None:
+            return []
+        return [AnswerRecord(each) for each in (yield from self._records_at(name))]
 
     def _host_of(self, instance: InstanceHealth) -> str:
         return records.host_of(self._without_loop(instance), self.rdtype, wan=self.is_wan)
 
-    def _address_record(self, host: str) -> Record | None:
+    def _address_answer(self, host: str) -> AnswerRecord | None:
         """Return the record for an address; None for a host name or the wrong IP family."""
         record = records.address_record(self.owner, self.ttl, host)
-        return record if record and records.matches_type(record, self.rdtype) else None
+        return (
+            AnswerRecord(record) if record and records.matches_type(record, self.rdtype) else None
+        )
 
-    def _addresses(self, found: list[InstanceHealth], limit: int) -> Steps[list[AnswerRecord]]:
-        """Return a record per distinct address.
-
-        If no instance has a suitable address, return the first host name as the only alias: a CNAME
-        excludes other records of that name (RFC 1034, 3.6.2).
-        """
-        hosts = dict.fromkeys(map(self._host_of, found))
-        answers = records.distinct(filter(None, map(self._address_record, hosts)), limit)
-        names = (host for host in hosts if host and records.ip_of(host) is None)
-        if not answers and (name := next(names, None)):
-            answers = yield from self._records_at(name)
-        return [AnswerRecord(each) for each in answers]
-
-    def _srv(self, found: list[InstanceHealth], port: str, limit: int) -> Steps[list[AnswerRecord]]:
+    def _srv(
+        self, found: Iterable[InstanceHealth], port: str, limit: int
+    ) -> Steps[list[AnswerRecord]]:
         answers: dict[Record, AnswerRecord] = {}
         of_nodes: dict[str, tuple[WireName | None, list[Record]]] = {}
         for each in found:
@@ -659,7 +688,7 @@ def _dotted(lookup: Lookup, *, is_optional: bool = False) -> Steps[list[str]]:
     return (yield Read(DottedServices(), lookup.datacenter, is_optional)) or []
 
 
-def selected(lookup: Lookup, found: list[InstanceHealth]) -> list[InstanceHealth]:
+def selected(lookup: Lookup, found: Sequence[InstanceHealth]) -> Sequence[InstanceHealth]:
     if lookup.tag:
         tags = wanted_tags([lookup.tag])
         found = [each for each in found if has_tags(each.service.tags, tags)]

@@ -26,7 +26,7 @@ from registry.features.queries.definitions import Failover, PreparedQuery
 from registry.features.queries.state import ExecuteQuery, Execution, RunQuery, resolve
 from registry.state.acl.declarations import any_token
 from registry.state.base import ReadOptions, ReadResult, Refused
-from registry.state.catalog.queries import FindAddress
+from registry.state.catalog.addresses import FindAddress
 from registry.values.sizes.limits import shortened
 
 if TYPE_CHECKING:  # client agents do not load the server

@@ -1,8 +1,7 @@
 """`/v1/catalog`: registers directly with the catalog, and lists nodes and services."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import chain
 
 from msgspec.structs import replace
 
@@ -41,6 +40,7 @@ from registry.http.requests.targets import (
     with_origin,
     write,
 )
+from registry.http.responses.long_responses import filtered_pages
 from registry.http.schemas.body_readers import object_schema
 from registry.http.schemas.catalog_bodies import (
     DEREGISTER_FIELDS,
@@ -58,9 +58,8 @@ from registry.http.schemas.catalog_objects import (
     service_node_object,
     service_object,
 )
-from registry.runtime.background import Throttle, in_background
+from registry.runtime.background import collected
 from registry.server.reads.filters import CompiledFilter
-from registry.server.reads.paged_cache import summaries_of
 from registry.state.base import ReadResult
 from registry.state.catalog.queries import (
     ListInstances,
@@ -68,12 +67,12 @@ from registry.state.catalog.queries import (
     ListServices,
     NodeServices,
     NodeServicesResult,
-    ServiceInstance,
     ServiceNodes,
-    Tagged,
-    merged_tags,
+    add_tags,
+    by_name,
 )
-from registry.state.pages import Pages
+from registry.state.catalog.sources import ServiceInstance, Tagged
+from registry.state.lists.pages import Pages, size_of_objects
 
 routes = Routes(is_namespaced=True)
 
@@ -191,23 +190,17 @@ async def _filtered_services(request: ApiRequest) -> ReadResponse[dict[str, list
 
 
 async def tags_by_name(
-    instances: Iterable[ServiceInstance] | Pages[ServiceInstance], fits: CompiledFilter | None
+    instances: Sequence[ServiceInstance] | Pages[ServiceInstance], fits: CompiledFilter | None
 ) -> dict[str, list[str]]:
     """Return the names of the services, each with the tags of its instances that match."""
 
-    def tagged(some: Iterable[ServiceInstance]) -> set[Tagged]:
-        fitting = (each.service for each in some if matches(fits, service_node_object(each)))
-        return {Tagged(each.name, each.tags) for each in fitting}
+    def tagged(some: Iterable[ServiceInstance]) -> list[Tagged]:
+        return by_name(it.service for it in some if matches(fits, service_node_object(it)))
 
-    def names(throttle: Throttle) -> dict[str, list[str]]:
-        if isinstance(instances, Pages):
-            judge = Tagged, fits and fits.identity
-            found = set(chain.from_iterable(summaries_of(throttle, instances, judge, tagged)))
-        else:
-            found = tagged(throttle.through(instances))
-        return merged_tags(throttle.through(found))
-
-    return await in_background(names)
+    parts = await filtered_pages(instances, by_name, fits, tagged, size_of_objects)
+    tags: dict[str, list[str]] = {}
+    await collected(map(partial(add_tags, tags), parts))
+    return dict(sorted(tags.items()))
 
 
 @routes.get("/v1/catalog/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, FILTER)

@@ -69,8 +69,8 @@ from registry.state.kv import (
     KvPair,
     KvSet,
 )
+from registry.state.lists.pages import Pages
 from registry.state.lock_commands import KvLock, KvUnlock
-from registry.state.pages import Pages
 
 routes = Routes(is_namespaced=True)
 

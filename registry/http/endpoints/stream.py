@@ -45,7 +45,7 @@ from registry.runtime.background import in_background
 from registry.runtime.tasks import task_group
 from registry.state.base import Query
 from registry.state.kv import KvGet
-from registry.state.pages import Pages
+from registry.state.lists.pages import PAGE_BYTES, Pages
 from registry.state.recent_changes import Followed
 from registry.state.recent_queries import Changed, ChangedAfter
 from registry.values.sizes import limits
@@ -309,6 +309,8 @@ class _Follower:
             raise
         except PermissionDenied:  # a hidden key must not end the other topics
             return show(())
+        if isinstance(found, Pages) and found.size <= PAGE_BYTES:
+            found = list(found.rows())
         if isinstance(found, Pages) or (isinstance(found, list) and len(found) > _LOOP_ROWS_MAX):
             rows = found.rows() if isinstance(found, Pages) else found
             return await in_background(

@@ -14,7 +14,7 @@ from registry.http.api import ApiRequest, encode_json
 from registry.http.endpoints.kv import entry_json, key_json
 from registry.http.endpoints.session import session_object
 from registry.http.schemas.catalog_objects import check_object, instance_object
-from registry.http.schemas.overviews import node_object, summary_json
+from registry.http.schemas.overviews import node_object, summary_object
 from registry.state import recent_changes
 from registry.state.base import Query
 from registry.state.catalog.health import (
@@ -23,10 +23,10 @@ from registry.state.catalog.health import (
     ChecksInState,
     NodeChecks,
     NodeHealth,
-    NodeOverview,
     ServiceHealth,
 )
 from registry.state.catalog.records import fold
+from registry.state.catalog.sources import NodeOverview
 from registry.state.catalog.summaries import ServiceSummary, SumUpServices
 from registry.state.key_listings import KvList
 from registry.state.kv import KvGet, KvPair
@@ -65,7 +65,7 @@ def _show_names(rows: Iterable[KvPair]) -> Iterator[Item]:
 
 
 def _show_summaries(rows: Iterable[ServiceSummary]) -> Iterator[Item]:
-    return ((encode_json(fold(row.name)), summary_json(row)) for row in rows)
+    return ((encode_json(fold(row.name)), encode_json(summary_object(row))) for row in rows)
 
 
 def _show_nodes(rows: Iterable[NodeOverview]) -> Iterator[Item]:

@@ -6,14 +6,15 @@ import struct
 import zlib
 from collections import deque
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from http import HTTPStatus
 from itertools import starmap
+from typing import NamedTuple
 
 import msgspec
 
 from registry.http.api import ApiResponse, Head, HeaderName
-from registry.runtime.background import Throttle, in_background
+from registry.runtime.background import collected
 from registry.runtime.compression import BYTES_PER_MS, LEVEL, fast_zlib
 
 #: Longer bodies are compressed in a thread: they take more than a millisecond.
@@ -27,8 +28,6 @@ COMPRESSED_BYTES_MIN = 1024
 FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # the value of zlib's `wbits` that selects the gzip format
-#: An empty deflate block that ends the compressed stream (RFC 1951).
-_LAST_BLOCK = b"\x03\x00"
 
 #: A minimal gzip header: method deflate, no file name, no time stamp, operating system "unknown".
 #: Source: RFC 1952, section 2.3.
@@ -45,6 +44,8 @@ _WEIGHT = re.compile(r"(?:0(?:\.[0-9]*)?|1(?:\.0*)?|\.[0-9]+)")
 #: The pieces of a body are joined to this size, so that they need few writes.
 _JOINED_BYTES = 256 * 1024
 
+type _Chunks = tuple[bytes, bytes | memoryview]
+
 _TOKEN = re.compile(rb"[\w!#$%&'*+.^`|~-]+")
 _CONTROLS = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]+")
 _CONTENT_LENGTH = HeaderName("Content-Length")
@@ -55,12 +56,22 @@ STATUS_LINES = {
 }
 
 
-class SharedPiece(bytes):
-    """A piece of a body that many responses share. It caches its compressed form."""
+class JsonPiece(bytes):
+    """A part of a list as an escaped JSON array. Many responses may share it."""
 
-    #: (the first two bytes of the plain text, the compressed text). The plain text starts with "["
-    #: or ",", depending on the piece's position in the response.
-    deflated: tuple[bytes, bytes] | None = None
+    @classmethod
+    def of(cls, array: bytes) -> JsonPiece:
+        return cls(_format_json(array, pretty=False))
+
+    @property
+    def size(self) -> int:
+        """The estimated memory, with that of `deflated`."""
+        return len(self) * 5 // 4
+
+    @cached_property
+    def deflated(self) -> bytes:
+        """The compressed items of the array, without its brackets."""
+        return _deflated(memoryview(self)[1:-1])
 
 
 def encode_head(response: ApiResponse) -> Head:
@@ -93,15 +104,11 @@ def _encode_name(name: str) -> HeaderName | None:
 
 async def format_body(response: ApiResponse, pretty: bool, gzip: bool) -> None:
     """Give the response its final body, and the headers that describe the encoding."""
-    if response.pieces is not None:
+    if response.pieces:
+        is_costly = max(map(len, response.pieces)) > 2 * LONG_BODY_BYTES
         parts = _one_array(response.pieces, pretty)
-
-        def final_pieces(throttle: Throttle) -> deque[bytes]:
-            body = _compressed(throttle, parts) if gzip else (text for text, _ in parts)
-            spaced = throttle.through(body, items_per_look=1)
-            return deque(map(b"".join, batches(spaced, _JOINED_BYTES)))
-
-        response.pieces = await in_background(final_pieces)
+        chunks = _joined(_compressed(parts) if gzip else (part[:2] for part in parts))
+        response.pieces = deque(filter(None, await collected(chunks, is_costly=is_costly)))
         if len(response.pieces) == 1:
             response.body = response.pieces[0]
             response.pieces = None
@@ -157,52 +164,69 @@ def compress(body: bytes, *, is_file: bool = False) -> bytes:
         if is_file:
             return zlib.compress(body, FILE_LEVEL, _GZIP_FORMAT)
         return fast_zlib.compress(body, LEVEL, _GZIP_FORMAT)
-    stored = struct.pack("<BHH", 1, size, size ^ 0xFFFF)  # an uncompressed block (RFC 1951, 3.2.4)
-    return _GZIP_HEAD + stored + body + struct.pack("<II", zlib.crc32(body), size)
+    return _GZIP_HEAD + _stored(body, is_last=True) + struct.pack("<II", zlib.crc32(body), size)
 
 
-def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Merge the JSON arrays in `pieces` into one array, and yield it in chunks.
+def _stored(text: bytes, *, is_last: bool) -> bytes:
+    """Return a short text as an uncompressed deflate block (RFC 1951, 3.2.4)."""
+    return struct.pack("<BHH", is_last, len(text), len(text) ^ 0xFFFF) + text
 
-    Each item is `(chunk, the piece that it came from)`. For the closing bracket the piece is b"".
-    """
-    if not pieces:
-        yield b"[]\n" if pretty else b"[]", b""
-        return
-    opening, comma, closing = (b"[\n", b",\n", b"\n]\n") if pretty else (b"[", b",", b"]")
-    cut = 2 if pretty else 1  # length of a bracket, and with `pretty` of the line break next to it
-    before = opening
+
+class _Part(NamedTuple):
+    """A part of the body: a bracket or a comma, and the items that follow it."""
+
+    before: bytes
+    items: bytes | memoryview = b""
+    #: The piece that has exactly these items, and so their compressed form.
+    piece: JsonPiece | None = None
+
+
+def _one_array(pieces: deque[bytes], pretty: bool) -> Iterator[_Part]:
+    """Merge the JSON arrays in `pieces`, of which there is at least one, into one array."""
+    before, comma, closing = (b"[\n", b",\n", b"\n]\n") if pretty else (b"[", b",", b"]")
+    cut = len(before)  # a bracket, and with `pretty` the line break next to it
     while pieces:
-        piece = pieces.popleft()  # frees the memory of each piece at once
-        yield before + memoryview(_format_json(piece, pretty))[cut:-cut], piece
+        piece = pieces.popleft()  # frees the memory of each piece immediately
+        if isinstance(piece, JsonPiece) and not pretty:
+            yield _Part(before, memoryview(piece)[1:-1], piece)
+        else:
+            yield _Part(before, memoryview(_format_json(piece, pretty))[cut:-cut])
         before = comma
-    yield closing, b""
+    yield _Part(closing)
 
 
-def _compressed(throttle: Throttle, parts: Iterator[tuple[bytes, bytes]]) -> Iterator[bytes]:
+def _compressed(parts: Iterator[_Part]) -> Iterator[_Chunks]:
     """Yield a gzip stream. Each part is compressed separately, so other responses can reuse it."""
-    yield _GZIP_HEAD
+    yield _GZIP_HEAD, b""
     checksum = size = 0
-    for text, piece in parts:
-        checksum = fast_zlib.crc32(text, checksum)
-        size = size + len(text)
-        if not isinstance(piece, SharedPiece):
-            yield _deflated(throttle, text)
-            continue
-        known = piece.deflated  # read once: another thread may replace it
-        if known is None or known[0] != text[:2]:
-            known = piece.deflated = text[:2], _deflated(throttle, text)
-        yield known[1]
-    yield _LAST_BLOCK + struct.pack("<II", checksum, size % 2**32)
+    for before, items, piece in parts:
+        checksum = fast_zlib.crc32(items, fast_zlib.crc32(before, checksum))
+        size += len(before) + len(items)
+        deflated = piece.deflated if piece else _deflated(items) if items else b""
+        yield _stored(before, is_last=not items), deflated
+    yield struct.pack("<II", checksum, size % 2**32), b""
 
 
-def _deflated(throttle: Throttle, text: bytes) -> bytes:
+def _deflated(text: bytes | memoryview) -> bytes:
     """Compress `text` to self-contained deflate blocks that end on a byte boundary."""
-    throttle.step()
     compressor = fast_zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
-    blocks = compressor.compress(text) + compressor.flush(fast_zlib.Z_SYNC_FLUSH)
-    throttle.begin()  # restart the time slice: the compressor released the GIL
-    return blocks
+    return compressor.compress(text) + compressor.flush(fast_zlib.Z_SYNC_FLUSH)
+
+
+def _joined(parts: Iterator[_Chunks]) -> Iterator[bytes]:
+    """Join the parts to about `_JOINED_BYTES`. It yields for each part, mostly b"", as a pause."""
+    chunks: list[bytes | memoryview] = []
+    size = 0
+    for part in parts:
+        chunks += part
+        size += len(part[1])
+        if size < _JOINED_BYTES:
+            yield b""
+            continue
+        yield b"".join(chunks)
+        chunks = []
+        size = 0
+    yield b"".join(chunks)
 
 
 def batches(items: Iterator[bytes], batch_bytes: int) -> Iterator[list[bytes]]:

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from registry.api_objects.base import ApiObject
 from registry.http.schemas.mesh_settings import ConnectSettings, ProxySettings, proxy_object
 from registry.redaction import redact_urls
-from registry.state.catalog.queries import ServiceInstance
+from registry.state.catalog.sources import ServiceInstance
 from registry.values.catalog import (
     NO_DEFINITION,
     Check,

@@ -1,12 +1,10 @@
 """Nodes and services with their health, as `/v1/stream` and the web UI's endpoints show them."""
 
-from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NotRequired, TypedDict
 
 import msgspec
 
 from registry.api_objects.base import ApiObject
-from registry.http.api import encode_json
 from registry.http.operations import INDEX_HEADERS, SuccessResponse
 from registry.http.schemas.catalog_objects import (
     CheckObject,
@@ -16,11 +14,8 @@ from registry.http.schemas.catalog_objects import (
     locality_object,
     service_object,
 )
-from registry.runtime.background import in_background
-from registry.state.base import ReadResult
-from registry.state.catalog.health import NodeOverview
+from registry.state.catalog.sources import NodeOverview
 from registry.state.catalog.summaries import ServiceSummary
-from registry.state.pages import Pages
 
 
 class UiNodeObject(ApiObject, frozen=True):
@@ -66,29 +61,8 @@ def node_object(found: NodeOverview) -> UiNodeObject:
     )
 
 
-async def encode_summaries[Row](
-    meta: ReadResult[list[Row] | Pages[Row]],
-    summaries: Callable[[Iterable[Row]], Iterable[ServiceSummary]],
-) -> list[msgspec.Raw]:
-    """Return the JSON of each summary. `summaries` makes them from the rows of a read."""
-
-    def show(found: Iterable[Row]) -> Iterator[msgspec.Raw]:
-        return (msgspec.Raw(summary_json(each)) for each in summaries(found))
-
-    if not isinstance(meta.value, Pages):
-        return list(show(meta.value))
-    rows = meta.value.rows()
-    return await in_background(
-        lambda throttle: list(throttle.through(show(throttle.through(rows)), items_per_look=1))
-    )
-
-
-def summary_json(summary: ServiceSummary) -> bytes:
-    """Encode the summary of one service as JSON, in the format of `SummaryObject`.
-
-    Summaries are encoded one by one: all together may have so many node names that encoding them
-    would block the event loop for too long.
-    """
+def summary_object(summary: ServiceSummary) -> dict[str, Any]:
+    """Return the summary of one service in the format of `SummaryObject`."""
     rendered: dict[str, Any] = {"Name": summary.name}
     if summary.kind:
         rendered["Kind"] = summary.kind
@@ -104,4 +78,4 @@ def summary_json(summary: ServiceSummary) -> bytes:
     rendered["ChecksCritical"] = summary.critical
     rendered["ExternalSources"] = summary.sources or None
     rendered["GatewayConfig"] = {}
-    return encode_json(rendered)
+    return rendered

@@ -129,6 +129,5 @@ class SecondaryAcl:
             self._relayed -= 1
 
     async def _read_unchecked[T](self, query: Query[T], options: ReadOptions) -> ReadResult[T]:
-        snapshot = self._machine.snapshot()
-        index, value = await answer_on_snapshot(query, snapshot, takes_pages=False)
+        index, value = await answer_on_snapshot(query, self._machine, takes_pages=False)
         return ReadResult(index=index, value=value)

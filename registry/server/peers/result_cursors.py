@@ -12,7 +12,7 @@ from registry.rpc.caller import RemoteClient
 from registry.runtime.fairness.budget import Budget, Claim
 from registry.runtime.fairness.call_budget import CALL_BYTES
 from registry.runtime.fairness.flow_keys import current_caller
-from registry.state.pages import Pages
+from registry.state.lists.pages import Pages
 
 #: Approximate size of one part: small enough to encode, send and decode within a millisecond.
 PART_BYTES: Final = 256 * 1024

@@ -1,4 +1,4 @@
-"""Reads of the replicated state: their consistency, their caches, and filters.
+"""Reads of the replicated state: their consistency, blocking, and filters.
 
-Start at `read_runner`. Reads that take long run in pieces (`registry.server.long_reads`).
+Start at `read_runner`. Reads that take long move to the background (`registry.server.long_reads`).
 """

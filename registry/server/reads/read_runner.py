@@ -7,10 +7,10 @@ each change of the query's topics. There is no polling: a sleeping read is one w
 import asyncio
 import math
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -29,7 +29,6 @@ from registry.errors import (
     TooLarge,
 )
 from registry.raft.shell.reports import NEVER_MS
-from registry.runtime.background import in_background
 from registry.runtime.single_flight import SingleFlight
 from registry.runtime.tasks import is_set_within
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
@@ -37,28 +36,26 @@ from registry.server.acl.filtered_header import filtered
 from registry.server.acl.mixed_cluster import MIXED_MODES, AclModeCheck
 from registry.server.catalog_completeness import CatalogCompleteness
 from registry.server.consensus import Consensus
-from registry.server.long_reads import FirstSlice, TakesLong, answer_listing, answer_on_snapshot
+from registry.server.long_reads import FirstSlice, answer_on_snapshot, run_query
 from registry.server.peers.fair_calls import continue_in_slice
-from registry.server.reads.catalog_lists import CheckLists, InstanceList, NodeList, ServiceList
 from registry.server.reads.decision import Facts, Step, decide
-from registry.server.reads.folder_listings import FolderListings
-from registry.server.reads.list_cache import ListCache
-from registry.server.reads.query_cache import QueryCache
 from registry.server.secrets.keeper import SecretKeeper
 from registry.state.acl.grants import PERMISSIONS_TOPIC, ResolveToken
-from registry.state.base import LAG_S, Listing, Query, ReadOptions, ReadResult
-from registry.state.catalog.health import ChecksInState, NodeChecks
+from registry.state.base import LAG_S, Query, ReadOptions, ReadResult
+from registry.state.catalog.health import NodeChecks
 from registry.state.catalog.queries import NodeServices
 from registry.state.catalog.records import COMPLETE_TOPIC, get_node, shows_checks, shows_many_nodes
 from registry.state.freeze import GetFreeze
 from registry.state.kv import KvGet, known_index
+from registry.state.lists.kept import ListReader
+from registry.state.lists.pages import Pages
 from registry.state.machine import StateMachine, encode_query
 from registry.state.memory_query import MemoryQuery
-from registry.state.pages import Pages
 from registry.state.recent_changes import LEADERSHIP
 from registry.state.secret_rows import SecretsQuery
 from registry.state.subjects import subject_index
 from registry.state.topics import Topic, Waiter
+from registry.storage.throttled import TakesLong
 from registry.values.consul_report import HANDOVER_KEY
 from registry.values.sizes import limits
 from registry.values.telemetry.publisher import Publisher
@@ -89,20 +86,6 @@ def _needs_leader(options: ReadOptions) -> bool:
 def _is_needed_to_unfreeze(query: Query, options: ReadOptions) -> bool:
     is_plan = type(query) is KvGet and query.key == HANDOVER_KEY.encode()
     return (is_plan and options.mode == "stale") or type(query) in (GetFreeze, ResolveToken)
-
-
-async def _from_cache(
-    cache: QueryCache, query: Query, options: ReadOptions, permissions: Permissions
-) -> tuple[int, Any] | None:
-    """Return index and value from the cache, or None (without suspending) on a miss."""
-    if (cache.shares_rows and not options.takes_pages) or not cache.covers(query, permissions):
-        return None
-    found = await cache.find(query, permissions)
-    if found is None or not isinstance(pages := found[1], Pages):
-        return found
-    if len(pages.pieces) <= 1:
-        return found[0], list(pages.rows())  # a short list needs no work in the background
-    return found if options.takes_pages else (found[0], await in_background(pages.read_all))
 
 
 @dataclass(slots=True)
@@ -137,7 +120,6 @@ class Reads:
         access: Authorizer | None,
         acl_mode_check: AclModeCheck | None,
         has_own_checks: asyncio.Event | None,
-        caches: Iterable[QueryCache] = (),
         completeness: CatalogCompleteness | None = None,
         secrets: SecretKeeper | None = None,
     ) -> None:
@@ -153,10 +135,6 @@ class Reads:
         self._freeze_at_start = machine.freeze
         self._reader = machine.reader
         self._first_slice = FirstSlice(machine.reader)
-        lists = ListCache(machine, self._first_slice)
-        catalog = (kind(machine) for kind in (NodeList, CheckLists, InstanceList, ServiceList))
-        own_caches = lists, FolderListings(machine), *catalog
-        self._caches = {kind: cache for cache in (*own_caches, *caches) for kind in cache.kinds}
         self._coalesced = SingleFlight()
         self._consensus = consensus
         self._hold_timeout_s = hold_timeout_s
@@ -311,7 +289,7 @@ class Reads:
         name = encode_query(query), options.mode, options.max_stale_ms, token
         result = await self._coalesced.together(name, lambda: self._answer(query, options, token))
         if isinstance(result.value, Pages):  # each reader needs a copy: pages are read only once
-            return replace(result, value=result.value.copy())
+            return replace(result, value=cast("T", result.value.copy()))
         return result
 
     async def read_as[T](
@@ -442,31 +420,17 @@ class Reads:
             # over when its permissions change.
             view_id = self._consensus.cluster_id + resolved.fingerprint()
             return query.find_as(permissions, self._machine, view_id)
-        # Only `run_as` returns the checks' credentials, which consul-esm needs.
-        if isinstance(query, ChecksInState):
-            permissions = permissions or ALL_PERMISSIONS
-        self._first_slice.begin()
-        try:
-            if (cache := self._caches.get(type(query))) is not None and (
-                found := await _from_cache(cache, query, options, permissions or ALL_PERMISSIONS)
-            ):
-                return found
-            if query.is_slow:
-                raise TakesLong
-            if isinstance(query, Listing):
-                rows = query.rows if permissions is None else partial(query.rows_as, permissions)
-                return await answer_listing(
-                    self._machine, type(query), rows, takes_pages=options.takes_pages
-                )
-            if permissions is None:
-                return query.run(self._first_slice)
-            return query.run_as(permissions, self._first_slice)
-        except TakesLong:
-            # Take the snapshot in the same loop iteration as the consistency check, so that the
-            # check holds for it.
-            snapshot = self._machine.snapshot()
+        takes_pages = options.takes_pages
+        if not query.is_slow:
+            self._first_slice.begin()
+            lists = self._machine.lists
+            reader = ListReader(lists, lists.written.index, self._first_slice)
+            with suppress(TakesLong):
+                return run_query(query, permissions, reader, takes_pages=takes_pages)
+        # This takes the snapshot in the same loop iteration as the consistency check, so that the
+        # check holds for it.
         return await answer_on_snapshot(
-            query, snapshot, takes_pages=options.takes_pages, permissions=permissions
+            query, self._machine, takes_pages=takes_pages, permissions=permissions
         )
 
     def leader_contact(self, mode: ReadMode) -> tuple[bool, int]:

@@ -315,7 +315,7 @@ class SharedResults:
             audience.history = History(variant.content)
         else:
             audience.history.advance(variant.content, edits)
-        variant.memory.resize(version.size + _ROW_BYTES * len(content.rows))
+        variant.memory.resize(version.size + _ROW_BYTES * content.row_count)
         if audience.followers:  # claiming memory may have evicted this audience
             audience.memory.resize(_AUDIENCE_BYTES + audience.history.size - version.size)
 

@@ -1,22 +1,25 @@
 """The result of a query as encoded rows, and the difference between two such results.
 
 The rows of a list are its items, and those of a dictionary its pairs. Any other value is one row.
+The work for a list in pages grows with its changed pages, and not with its rows.
 """
 
 import functools
 import hashlib
 import typing
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, count
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from registry.acl.filtered_results import Filtered
 from registry.errors import RegistryError
-from registry.runtime.background import in_background
+from registry.runtime.background import collected
 from registry.server.reads.cache_validator import invalidation_topics
 from registry.state.base import Query, ReadResult
-from registry.state.pages import Pages
+from registry.state.lists.memory import PAGE_MEMORY
+from registry.state.lists.pages import Pages, encode, encode_pages, encoded_rows, pages_in
 from registry.state.results import result_type
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -24,11 +27,8 @@ from registry.storage.store import Reader
 #: The largest result of a view, in encoded bytes.
 RESULT_BYTES_MAX: Final = 8 << 20
 
-#: A result above either limit is handled in the background. At the limit, the work takes about two
-#: milliseconds.
-ROWS_ON_LOOP_MAX, BYTES_ON_LOOP_MAX = 512, 512 << 10
-
-_encode = msgspec.msgpack.Encoder().encode
+#: The estimated memory overhead of an encoded row.
+_ROW_BYTES: Final = 48
 
 
 class NotViewable(RegistryError):
@@ -48,11 +48,32 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     size: int  # of the encoded rows, in bytes
 
 
+class Part(NamedTuple):
+    """Consecutive rows of a result, such as those of one page."""
+
+    rows: list[bytes]
+    size: int
+    hashes: bytes  # of each row, so that a result's digest does not depend on its parts
+
+    @classmethod
+    def of(cls, rows: list[bytes]) -> Part:
+        hashes = b"".join([hashlib.sha256(row).digest() for row in rows])
+        return cls(rows, sum(map(len, rows)), hashes)
+
+
 class Content(NamedTuple):
     """One result with its rows encoded."""
 
     version: Version
-    rows: list[bytes]
+    parts: list[Part]
+
+    @property
+    def row_count(self) -> int:
+        return sum(len(part.rows) for part in self.parts)
+
+    @property
+    def rows(self) -> list[bytes]:
+        return list(chain.from_iterable(part.rows for part in self.parts))
 
 
 def view_topics(query: Query, reader: Reader, further: Iterable[Topic]) -> tuple[Topic, ...]:
@@ -98,32 +119,36 @@ def _shape(kind: type[Query]) -> tuple[object, Callable[[bytes], Any]]:
 
 async def content_of(result: ReadResult, bytes_max: int = RESULT_BYTES_MAX) -> Content:
     """Encode a result, in the background if long. Consumes `Pages`. Raises `TooLargeForView`."""
-    value = result.value
-    has_many = isinstance(value, list | dict) and len(value) > ROWS_ON_LOOP_MAX
-    if not (has_many or isinstance(value, Pages)):
-        content = _encoded(result, rows_of(value), min(bytes_max, BYTES_ON_LOOP_MAX))
-        if content is not None:
-            return content
-    content = await in_background(
-        lambda throttle: _encoded(result, throttle.through(rows_of(value)), bytes_max)
-    )
-    if content is None:
-        raise TooLargeForView(f"the result has more than {bytes_max} bytes")
-    return content
-
-
-def _encoded(result: ReadResult, rows: Iterable[Any], bytes_max: int) -> Content | None:
-    """Encode the rows, or return None if they exceed `bytes_max`."""
-    encoded = []
+    pages = pages_in(result.value)
+    digest = hashlib.sha256(encode((result.index, result.filtered)))
     size = 0
-    digest = hashlib.sha256(_encode((result.index, result.filtered)))
-    for row in rows:
-        encoded.append(raw := _encode(row))
-        size += len(raw)
-        if size > bytes_max:
-            return None
-        digest.update(raw)
-    return Content(Version(digest.digest()[:16], result.index, result.filtered, size), encoded)
+
+    def counted(part: Part) -> Part:
+        nonlocal size
+        if (size := size + part.size) > bytes_max:
+            raise TooLargeForView(f"the result has more than {bytes_max} bytes")
+        digest.update(part.hashes)
+        return part
+
+    is_costly = pages is not None and pages.has_large_page
+    parts = await collected(map(counted, _parts(result.value, pages)), is_costly=is_costly)
+    return Content(Version(digest.digest()[:16], result.index, result.filtered, size), parts)
+
+
+def _parts(value: Any, pages: Pages | None) -> Iterator[Part]:
+    if pages is None:
+        return map(_part_of, encode_pages(rows_of(value)))
+    if not pages.is_shared:
+        return map(_part_of, pages.drain())
+    return (PAGE_MEMORY.result(it, Part, _part_of, _size_of) for it in pages.drain())
+
+
+def _part_of(piece: bytes) -> Part:
+    return Part.of(encoded_rows(piece))
+
+
+def _size_of(part: Part) -> int:
+    return part.size + len(part.hashes) + _ROW_BYTES * len(part.rows)
 
 
 class Run(msgspec.Struct, array_like=True, gc=False):
@@ -137,32 +162,47 @@ class Run(msgspec.Struct, array_like=True, gc=False):
 Edit = Run | bytes
 
 
-def edits(old: Iterable[bytes], new: Iterable[bytes]) -> Iterator[Edit]:
-    """Yield the steps that build `new` from `old`, in linear time."""
-    places = {row: place for place, row in enumerate(old)}
-    run = None
-    for row in new:
-        place = places.get(row)
-        if run is not None:
-            if place == run.start + run.count:
-                run.count += 1
-                continue
-            yield run
-        if place is None:
-            run = None
-            yield row
+def edits(old: list[Part], new: list[Part]) -> Iterator[list[Edit]]:
+    """Yield the steps that build `new` from `old`, in groups that each take little time.
+
+    Only the rows of the parts that are not in both results are compared one by one.
+    """
+    starts: dict[bytes, int] = {}
+    places: dict[bytes, int] = {}
+    unchanged = {part.hashes for part in new}
+    start = 0
+    for part in old:
+        starts[part.hashes] = start
+        if part.hashes not in unchanged:
+            places.update(zip(part.rows, count(start)))
+            yield []
+        start += len(part.rows)
+    for part in new:
+        if part.hashes in starts:
+            yield [Run(starts[part.hashes], len(part.rows))]
         else:
-            run = Run(place, 1)
+            yield list(_merged(Run(places[it], 1) if it in places else it for it in part.rows))
+
+
+def _merged(steps: Iterable[Edit]) -> Iterator[Edit]:
+    """Join each run with the runs that continue it."""
+    run = None
+    for step in steps:
+        if run is not None and isinstance(step, Run) and step.start == run.start + run.count:
+            run.count += step.count
+            continue
+        if run is not None:
+            yield run
+        if isinstance(step, Run):
+            run = step
+        else:
+            run = None
+            yield step
     if run is not None:
         yield run
 
 
 async def edits_between(old: Content, new: Content) -> list[Edit]:
-    """Return all `edits`. For long results they are computed in the background."""
-    rows = max(len(old.rows), len(new.rows))
-    size = max(old.version.size, new.version.size)
-    if rows <= ROWS_ON_LOOP_MAX and size <= BYTES_ON_LOOP_MAX:
-        return list(edits(old.rows, new.rows))
-    return await in_background(
-        lambda throttle: list(edits(throttle.through(old.rows), throttle.through(new.rows)))
-    )
+    """Return the steps that build `new` from `old`. For long results it uses the background."""
+    groups = await collected(edits(old.parts, new.parts))
+    return list(_merged(chain.from_iterable(groups)))

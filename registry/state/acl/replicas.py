@@ -4,8 +4,9 @@
 the secondary datacenter.
 """
 
-from collections.abc import Generator
-from typing import Literal, override
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any, Literal, override
 
 import msgspec
 
@@ -26,7 +27,12 @@ from registry.state.acl.tables import (
     save_token,
     token_with_secret,
 )
-from registry.state.base import Listing, Transaction, max_index
+from registry.state.base import Transaction, max_index
+from registry.state.lists.kept import pieces_of
+from registry.state.lists.pages import Pages, page_decoder
+from registry.state.lists.query import PagedList, shared_pages
+from registry.state.lists.sources import Converted
+from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.acl import AclRole, Policy, Token
 
@@ -48,7 +54,7 @@ class Replicas(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ListAclVersions(
-    AclQuery[list[AclVersion]], Listing[AclVersion], tag="acl-versions", frozen=True, kw_only=True
+    AclQuery[list[AclVersion]], PagedList[AclVersion], tag="acl-versions", frozen=True, kw_only=True
 ):
     """The id and hash of each policy and role, and with `with_tokens` of each global token."""
 
@@ -61,17 +67,21 @@ class ListAclVersions(
         permissions.validate("acl", "", "write" if self.with_tokens else "read")
 
     @override
-    def rows(self, reader: Reader) -> Generator[AclVersion, None, int]:
-        for policy in POLICIES.scan(reader):
-            yield AclVersion("policy", policy.id, content_hash(policy))
-        for role in ROLES.scan(reader):
-            yield AclVersion("role", role.id, content_hash(role))
-        if not self.with_tokens:
-            return max_index(reader, RULES_INDEX)
-        for token in TOKENS.scan(reader):
-            if not token.local:
-                yield AclVersion("token", token.accessor_id, content_hash(token))
-        return max_index(reader, RULES_INDEX, TOKENS_INDEX)
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[AclVersion]]:
+        tables: list[Table[Any]] = [POLICIES, ROLES, *([TOKENS] if self.with_tokens else [])]
+        sources = (Converted.of(table, AclVersion, _versions) for table in tables)
+        pieces = chain.from_iterable(pieces_of(reader, source) for source in sources)
+        index = max_index(reader, RULES_INDEX, *([TOKENS_INDEX] if self.with_tokens else []))
+        return index, shared_pages(reader, page_decoder(AclVersion), pieces)
+
+
+def _versions(reader: Reader, records: Iterator[Policy | AclRole | Token]) -> Iterator[AclVersion]:
+    for record in records:
+        if not isinstance(record, Token):
+            kind: ReplicaKind = "policy" if isinstance(record, Policy) else "role"
+            yield AclVersion(kind, record.id, content_hash(record))
+        elif not record.local:
+            yield AclVersion("token", record.accessor_id, content_hash(record))
 
 
 class GetReplicas(AclQuery[Replicas], tag="acl-replicas", frozen=True, kw_only=True):

@@ -14,8 +14,6 @@ timing of lookups cannot leak secrets. The change journal does not record these 
 import hashlib
 import uuid
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
-from itertools import chain
 from typing import ClassVar, Final, Self, override
 
 import msgspec
@@ -53,7 +51,8 @@ RULES_INDEX: Final = "acl-rules"
 TOKENS_INDEX: Final = "acl-tokens"
 _LOCAL_TOKENS_INDEX: Final = "acl-local-tokens"
 
-_REMEMBERED_MAX = 10_000
+#: Decodes only the id and the name of a policy or role.
+_decode_link = msgspec.msgpack.Decoder(AclLink).decode
 
 
 class AclCommand[T = object](Command[T], frozen=True, kw_only=True):
@@ -183,9 +182,23 @@ class NamedTable[Named: Policy | AclRole](Table[Named]):
         return tuple(AclLink(each.id, each.name) for each in self.linked(reader, links))
 
     def remembering(self, reader: Reader) -> Callable[[tuple[AclLink, ...]], tuple[AclLink, ...]]:
-        """Return `current` for this reader, with a memory of the links that it has read."""
-        one = lru_cache(_REMEMBERED_MAX)(lambda link: self.current(reader, (link,)))
-        return lambda links: links and tuple(dict.fromkeys(chain.from_iterable(map(one, links))))
+        """Return `current` for many holders. It decodes only the name of a record, once."""
+        known: dict[str, AclLink | None] = {}
+
+        def current(links: tuple[AclLink, ...]) -> tuple[AclLink, ...]:
+            found = {}
+            for link in links:
+                if link.id not in known:
+                    raw = reader.get(self.key(fold(link.id)))
+                    known[link.id] = None if raw is None else _decode_link(raw)
+                if (each := known[link.id] if link.id else self._by_name(reader, link)) is not None:
+                    found[each.id] = each
+            return tuple(found.values())
+
+        return current
+
+    def _by_name(self, reader: Reader, link: AclLink) -> AclLink | None:
+        return next(iter(self.current(reader, (link,))), None)
 
     def save(self, tx: Transaction, record: Named) -> Named:
         known = self._take(tx, record.id)
@@ -334,7 +347,9 @@ def each_with_current_links(reader: Reader, tokens: Iterable[Token]) -> Iterator
     """Like `with_current_links`, and reads a policy or role once for all tokens that link it."""
     policies, roles = POLICIES.remembering(reader), ROLES.remembering(reader)
     for token in tokens:
-        yield replace(token, policies=policies(token.policies), roles=roles(token.roles))
+        links = policies(token.policies), token.roles and roles(token.roles)
+        is_current = links == (token.policies, token.roles)
+        yield token if is_current else replace(token, policies=links[0], roles=links[1])
 
 
 def canonical_bytes(record: Token | Policy | AclRole) -> bytes:

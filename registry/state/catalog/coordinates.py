@@ -6,7 +6,8 @@ The gossip layer computes them. Only reads compare coordinates, never `apply`.
 import math
 from collections.abc import Callable
 from functools import cache
-from typing import Any, override
+from operator import attrgetter
+from typing import Any, Final, override
 
 import msgspec
 
@@ -22,12 +23,22 @@ from registry.state.catalog.permissions import (
     validate_node_write,
 )
 from registry.state.catalog.records import fold, get_node
+from registry.state.lists.pages import Pages, encode, pages_by_content
+from registry.state.lists.query import PagedList, paced
+from registry.state.lists.sources import Records, Source
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
 from registry.values.coordinates import Coordinate
 
 _INDEX = "coordinates"
+
+#: The estimated memory overhead of an encoded row with the name of its node.
+_ROW_BYTES: Final = 128
+
+#: For `nearest_first`: the node's name in a node or check, and in a row with an instance.
+NODE_NAME: Final[Callable[[Any], str]] = attrgetter("node")
+NODE_OF_INSTANCE: Final[Callable[[Any], str]] = attrgetter("node.node")
 
 
 class NodeCoordinate(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,21 +87,24 @@ def delete_coordinates(tx: Transaction, node: str) -> None:
         tx.mark_changed(_INDEX, coordinate_topic(node), table_topic("coordinates"))
 
 
-class ListCoordinates(
-    Query[list[NodeCoordinate]], tag="coordinate-nodes", frozen=True, kw_only=True
-):
-    """The coordinates of all nodes: `list[NodeCoordinate]`, by node name."""
+class ListCoordinates(PagedList[NodeCoordinate], tag="coordinate-nodes", frozen=True, kw_only=True):
+    """The coordinates of all nodes, by node name."""
 
     uses_subject_index = True
     waits_for = (table_topic("coordinates"),)
+    agents_keep_pages = True
 
     filtered_by = ("node",)
     authorize = any_token
     visible = rows_where(may_read_node)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[NodeCoordinate]]:
-        return max_index(reader, _INDEX), self.visible(permissions, COORDINATES.scan(reader))
+    def source(self) -> Source[NodeCoordinate]:
+        return Records.of(COORDINATES)
+
+    @override
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, _INDEX)
 
 
 class GetCoordinates(Query[list[NodeCoordinate]], tag="coordinate-node", frozen=True, kw_only=True):
@@ -119,15 +133,48 @@ def sort_by_distance(
 
     The sort is stable. If `near` is "" or has no coordinate, the order does not change.
     """
-    source = _coordinates_by_segment(reader, near) if near else {}
-    if not source:
-        return
+    if distance_to := _distances_from(reader, near):
+        items.sort(key=lambda item: distance_to(node_of(item)))
+
+
+def nearest_first[Row](
+    reader: Reader, near: str, pages: Pages[Row], node_of: Callable[[Row], str]
+) -> Pages[Row]:
+    """Like `sort_by_distance`, for pages. `node_of` must be the same object in each call."""
+    if not (distance_to := _distances_from(reader, near)):
+        return pages
+
+    def on_nodes(found: list[Row]) -> tuple[list[str], list[bytes]]:
+        return list(map(node_of, found)), list(map(encode, found))
+
+    def size_of(result: tuple[list[str], list[bytes]]) -> int:
+        return sum(map(len, result[1])) + _ROW_BYTES * len(result[1])
+
+    distances: list[float] = []
+    rows: list[bytes] = []
+    for piece in paced(reader, pages.drain()):
+        nodes, encoded = pages.result(piece, (nearest_first, node_of), on_nodes, size_of)
+        distances += map(distance_to, nodes)
+        rows += encoded
+    order = sorted(range(len(rows)), key=distances.__getitem__)
+    return pages.with_pieces(paced(reader, pages_by_content(map(rows.__getitem__, order))))
+
+
+def _distances_from(reader: Reader, near: str) -> Callable[[str], float] | None:
+    """Return a function for the distance to a node, or None if `near` has no coordinate."""
+    if not (source := _coordinates_by_segment(reader, near) if near else {}):
+        return None
 
     @cache
     def distance_to(node: str) -> float:
-        return _distance_between(source, _coordinates_by_segment(reader, node))
+        if len(source) > 1:
+            return _distance_between(source, _coordinates_by_segment(reader, node))
+        # Only this segment can count, and a lookup costs a fraction of a scan.
+        (segment,) = source
+        found = COORDINATES.get(reader, fold(node), segment)
+        return _distance_between(source, {segment: found.coord} if found else {})
 
-    items.sort(key=lambda item: distance_to(node_of(item)))
+    return distance_to
 
 
 def _coordinates_by_segment(reader: Reader, node: str) -> dict[str, Coordinate]:

@@ -13,12 +13,13 @@ have passed, it is enough that its checks have run.
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from registry.state.catalog.history import history_of
 from registry.storage.store import Reader
+from registry.storage.throttled import through
 from registry.values.catalog import (
     CRITICAL,
     PASSING,
@@ -37,6 +38,29 @@ from registry.values.leases import LEASE_TYPE
 SAME_CAUSE_MS: Final = 60_000
 
 
+class Tally(NamedTuple):
+    """What the rule needs to know about some instances of a service."""
+
+    percent: int  # the lowest that an instance asks for
+    counts: Counter[str]  # of the passing and the warning instances
+    critical: list[InstanceHealth]
+
+
+def tally(rows: Iterable[InstanceHealth]) -> Tally:
+    percent = 100
+    counts = Counter[str]()
+    critical = []
+    for row in rows:
+        percent = min(percent, _percent(row) or 100)
+        if not _is_counted(row):
+            continue
+        if (status := _status(row)) == CRITICAL:
+            critical.append(row)
+        else:
+            counts[status] += 1
+    return Tally(percent, counts, critical)
+
+
 def mark_failing_open(
     reader: Reader, rows: list[InstanceHealth], among: Iterable[InstanceHealth]
 ) -> list[InstanceHealth]:
@@ -45,19 +69,25 @@ def mark_failing_open(
     `among` yields all instances of their service, also those that the token may not read. It is
     read only if one of `rows` could be marked. Unmarked rows are not copied.
     """
-    asking = [at for at, row in enumerate(rows) if row.service.meta and _asks_to_stay(row)]
-    if not asking:
+    if not any(map(asks_to_stay, rows)):
         return rows
-    is_last_good = _last_good(reader, among)
-    kept = {at for at in asking if is_last_good(rows[at])}
-    return [replace(row, fails_open=True) if at in kept else row for at, row in enumerate(rows)]
+    return marked(rows, last_good(reader, [tally(among)]))
+
+
+def marked(
+    rows: Iterable[InstanceHealth], is_last_good: Callable[[InstanceHealth], bool]
+) -> list[InstanceHealth]:
+    return [
+        replace(row, fails_open=True) if asks_to_stay(row) and is_last_good(row) else row
+        for row in rows
+    ]
 
 
 def _percent(row: InstanceHealth) -> int | None:
     return fail_open_percent(row.service.meta) if row.service.meta else None
 
 
-def _asks_to_stay(row: InstanceHealth) -> bool:
+def asks_to_stay(row: InstanceHealth) -> bool:
     return bool(_percent(row)) and _status(row) != PASSING and _is_counted(row)
 
 
@@ -66,22 +96,19 @@ def _status(row: InstanceHealth) -> str:
     return PASSING if statuses <= {PASSING} else CRITICAL if CRITICAL in statuses else WARNING
 
 
-def _last_good(reader: Reader, rows: Iterable[InstanceHealth]) -> Callable[[InstanceHealth], bool]:
-    """Count a service's instances, and return the test for a non-passing instance to keep.
+def last_good(reader: Reader, tallies: Iterable[Tally]) -> Callable[[InstanceHealth], bool]:
+    """Return the test for a non-passing instance to keep, from the tallies of all instances.
 
     If the instances ask for different percentages, the lowest applies.
     """
     percent = 100
     counts = Counter[str]()
     failed_ms = []
-    for row in rows:
-        percent = min(percent, _percent(row) or 100)
-        if not _is_counted(row):
-            continue
-        if (status := _status(row)) != CRITICAL:
-            counts[status] += 1
-        elif (since_ms := _failed_ms(reader, row)) is not None:
-            failed_ms.append(since_ms)
+    for each in tallies:
+        percent = min(percent, each.percent)
+        counts.update(each.counts)
+        times = (_failed_ms(reader, row) for row in through(reader, each.critical))
+        failed_ms += [since_ms for since_ms in times if since_ms is not None]
     if not (counts or failed_ms):
         return _may_have_worked
     lacking = math.ceil((counts.total() + len(failed_ms)) * percent / 100) - counts[PASSING]

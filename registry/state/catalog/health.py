@@ -1,10 +1,9 @@
 """Health queries: checks, and service instances with their checks."""
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from itertools import chain, count, groupby
-from operator import itemgetter
-from typing import Any, Self, override
+from itertools import chain, groupby
+from typing import Self, override
 
 import msgspec
 
@@ -14,10 +13,16 @@ from registry.state.acl.declarations import (
     hides_name,
     rows_where,
 )
-from registry.state.base import CachePolicy, DiscoveryQuery, Listing, max_index
-from registry.state.catalog import coordinates
+from registry.state.base import CachePolicy, DiscoveryQuery, max_index
+from registry.state.catalog.coordinates import NODE_NAME, NODE_OF_INSTANCE, nearest_first
 from registry.state.catalog.credentials import as_esm_reads, may_be_esm
-from registry.state.catalog.fail_open import mark_failing_open
+from registry.state.catalog.fail_open import (
+    asks_to_stay,
+    last_good,
+    mark_failing_open,
+    marked,
+    tally,
+)
 from registry.state.catalog.lookup import (
     CACHED_BY_NODE,
     CACHED_INSTANCES,
@@ -27,10 +32,7 @@ from registry.state.catalog.lookup import (
     has_tags,
     instance_topics,
     instances_index,
-    instances_with_nodes,
     may_read_name,
-    rows_by_node,
-    rows_on_nodes,
     wanted_tags,
 )
 from registry.state.catalog.permissions import (
@@ -52,7 +54,6 @@ from registry.state.catalog.records import (
     checks_of_node,
     fold,
     get_node,
-    instances_of,
     node_checks_topic,
     node_level_checks,
     node_services_topic,
@@ -62,9 +63,15 @@ from registry.state.catalog.records import (
     services_of_node,
     state_checks_topic,
 )
+from registry.state.catalog.sources import Checks, Health, NodeOverview, Overviews, instances_prefix
+from registry.state.lists.kept import pages_of, pieces_of
+from registry.state.lists.pages import Pages, encode, encode_pages, page_decoder, size_of_objects
+from registry.state.lists.query import PagedList, shared_pages
+from registry.state.lists.sources import Source
 from registry.state.subjects import topic_index
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.storage.throttled import through
 from registry.values.catalog import PASSING, Check, InstanceHealth, Node, Service
 
 #: How many nodes a read of many services caches. Each takes a few kilobytes.
@@ -96,33 +103,40 @@ class InstanceSelection(msgspec.Struct, frozen=True):
         raise NotImplementedError
 
 
-class NodeChecks(DiscoveryQuery[list[Check]], tag="health-node", frozen=True, kw_only=True):
-    """All checks on a node: `list[Check]`, in the order of their ids."""
+class _CheckList(DiscoveryQuery[list[Check]], PagedList[Check], frozen=True, kw_only=True):
+    uses_subject_index = True
+    agents_keep_pages = True
+    authorize = any_token
+    visible = rows_where(may_read_check)
+
+
+class NodeChecks(_CheckList, tag="health-node", frozen=True, kw_only=True):
+    """All checks on a node, in the order of their ids."""
 
     node: str
 
     rpc_name = "Health.NodeChecks"
     cache_policy = CachePolicy(is_stored=True)
-    uses_subject_index = True
-    authorize = any_token
-    visible = rows_where(may_read_check)
 
     @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
-        found = checks_of_node(reader, self.node)
-        return max_index(reader, "checks"), self.visible(permissions, found)
+    def source(self) -> Source[Check]:
+        return Checks(CHECKS.key(fold(self.node)))
+
+    @override
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, "checks")
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return (node_checks_topic(self.node),)
 
 
-class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=True, kw_only=True):
-    """The checks of a service's instances: `list[Check]`."""
+class ServiceChecks(_CheckList, tag="health-checks", frozen=True, kw_only=True):
+    """The checks of a service's instances."""
 
     name: str
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -130,19 +144,14 @@ class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=Tru
 
     rpc_name = "Health.ServiceChecks"
     cache_policy = CACHED_BY_NODE
-    uses_subject_index = True
-    authorize = any_token
-    visible = rows_where(may_read_check)
 
     @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return is_empty and hides_name(permissions, "service", self.name)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
-        rows = _indexed_checks(reader, CHECKS_BY_SERVICE.key(fold(self.name)), None)
-        found = (CHECKS.decode(raw) for _, raw in rows)
-        return _checks_index(reader, self), _selected(permissions, reader, found, self)
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[Check]]:
+        return _checks_below(self, permissions, reader, CHECKS_BY_SERVICE.key(fold(self.name)))
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -150,8 +159,8 @@ class ServiceChecks(DiscoveryQuery[list[Check]], tag="health-checks", frozen=Tru
         return (service_checks_topic(self.name), *by_meta)
 
 
-class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True, kw_only=True):
-    """The checks in a state, or all checks for the state "any": `list[Check]`."""
+class ChecksInState(_CheckList, tag="health-state", frozen=True, kw_only=True):
+    """The checks in a state, or all checks for the state "any"."""
 
     state: str
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
@@ -159,43 +168,24 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
 
     rpc_name = "Health.ChecksInState"
     cache_policy = CACHED_BY_NODE
-    uses_subject_index = True
-    authorize = any_token
-    visible = rows_where(may_read_check)
+
+    @override
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[Check]]:
+        """consul-esm lists all checks to get their definitions, so it also gets credentials."""
+        index, checks = self._checks(permissions, reader)
+        if self.state != ANY_STATE or not may_be_esm(permissions, reader):
+            return index, checks
+        rows = (as_esm_reads(permissions, reader, it) for it in through(reader, checks.rows()))
+        return index, Pages(checks.decode, encode_pages(rows))  # not shared, so not cached
 
     @override
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
-        return self.index(reader), self._checks(ALL_PERMISSIONS, reader)
+        index, checks = self._checks(ALL_PERMISSIONS, reader)
+        return index, list(through(reader, checks.rows()))
 
-    @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Check]]:
-        checks = self._checks(permissions, reader)
-        if self.is_for_esm(permissions, reader):
-            checks = [as_esm_reads(permissions, reader, each) for each in checks]
-        return self.index(reader), checks
-
-    def _checks(self, permissions: Permissions, reader: Reader) -> list[Check]:
-        found = (CHECKS.decode(raw) for _, raw in self.stored_rows(reader, None))
-        return self.select(permissions, reader, found)
-
-    def is_for_esm(self, permissions: Permissions, reader: Reader) -> bool:
-        """Whether this may be consul-esm, which lists all checks to get their definitions."""
-        return self.state == ANY_STATE and may_be_esm(permissions, reader)
-
-    def index(self, reader: Reader) -> int:
-        return _checks_index(reader, self)
-
-    def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
-        """Yield (lower-case node name, encoded check) for one node, or for all if None."""
-        if self.state == ANY_STATE:
-            return ((name, raw) for name, _, raw in rows_by_node(reader, CHECKS.prefix, node))
-        return _indexed_checks(reader, CHECKS_BY_STATE.key(self.state), node)
-
-    def select(
-        self, permissions: Permissions, reader: Reader, rows: Iterable[Check]
-    ) -> list[Check]:
-        """Filter the checks by `node_meta` and for a token, and sort them by `near`."""
-        return _selected(permissions, reader, rows, self)
+    def _checks(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[Check]]:
+        prefix = CHECKS.prefix if self.state == ANY_STATE else CHECKS_BY_STATE.key(self.state)
+        return _checks_below(self, permissions, reader, prefix)
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -204,8 +194,20 @@ class ChecksInState(DiscoveryQuery[list[Check]], tag="health-state", frozen=True
         return (own, *((table_topic("nodes"),) if self.node_meta else ()))
 
 
+def _checks_below(
+    query: ServiceChecks | ChecksInState, permissions: Permissions, reader: Reader, prefix: bytes
+) -> tuple[int, Pages[Check]]:
+    checks = query.select(permissions, reader, Checks(prefix, frozenset(query.node_meta.items())))
+    index = max_index(reader, "checks", *(("nodes",) if query.node_meta else ()))
+    return index, nearest_first(reader, query.near, checks, NODE_NAME)
+
+
 class ServiceHealth(
-    DiscoveryQuery[list[InstanceHealth]], tag="health-service", frozen=True, kw_only=True
+    DiscoveryQuery[list[InstanceHealth]],
+    PagedList[InstanceHealth],
+    tag="health-service",
+    frozen=True,
+    kw_only=True,
 ):
     """The instances of a service with their checks: `list[InstanceHealth]`.
 
@@ -223,76 +225,33 @@ class ServiceHealth(
 
     rpc_name = "Health.ServiceNodes"
     cache_policy = CACHED_INSTANCES
+    agents_keep_pages = True
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[InstanceHealth]]:
-        tags = wanted_tags(self.tags)
-        health = health_where(
-            permissions,
-            reader,
-            self.name,
-            lambda each: has_tags(each.tags, tags),
-            connect=self.connect,
-        )
-        return self._answer(permissions, reader, health)
+    def fits(self) -> Callable[[InstanceHealth], bool] | None:
+        return _instance_test(self.tags, self.node_meta, passing_only=self.passing_only)
 
-    def named_rows(
-        self, reader: Reader, start: bytes, stop: bytes | None
-    ) -> Iterator[tuple[bytes, InstanceHealth]]:
-        """Yield (lower-case node name, instance) for the nodes from `start` up to `stop`."""
-        # Walk instances and checks side by side: a check's key starts with its instance's key.
-        own = rows_on_nodes(reader, INSTANCE_CHECKS, self.name, start, stop)
-        check = next(own, None)
-        last = None
-        for key, name, node, service in instances_with_nodes(reader, self.name, start, stop):
-            if node is not last:
-                last = node
-                shared = node_level_checks(reader, node.node)
-            checks = list(shared)
-            while check and (owner := check[0][: len(key)]) <= key:
-                if owner == key:
-                    checks.append(INSTANCE_CHECKS.decode(check[1]))
-                check = next(own, None)
-            yield name, InstanceHealth(node, service, checks)
-
-    def select(
-        self, permissions: Permissions, reader: Reader, rows: Iterable[InstanceHealth]
-    ) -> tuple[int, list[Any]]:
-        """Filter and sort the rows from `named_rows`, and return `(index, instances)`.
-
-        The result equals that of `run_as`, except that `connect` is ignored.
-        """
-        offered = count()  # counts the rows without keeping them
-        readable = self.visible(permissions, map(itemgetter(0), zip(rows, offered, strict=False)))
-        is_whole = next(offered) == len(readable)
-        among = readable if is_whole else _each_health(reader, self.name, connect=False)
-        marked = mark_failing_open(reader, readable, among)
-        tags = wanted_tags(self.tags)
-        tagged = [each for each in marked if has_tags(each.service.tags, tags)]
-        return self._answer(permissions, reader, tagged)
-
-    def _answer(
-        self, permissions: Permissions, reader: Reader, rows: list[InstanceHealth]
-    ) -> tuple[int, list[InstanceHealth]]:
-        if self.node_meta:
-            rows = [each for each in rows if has_meta(each.node.meta, self.node_meta)]
-        if self.passing_only:
-            rows = list(filter(is_passing, rows))
-        coordinates.sort_by_distance(reader, self.near, rows, lambda each: each.node.node)
+    @override
+    def pages_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, Pages[InstanceHealth]]:
+        name, connect = self.name, self.connect
+        prefix = instances_prefix(name, connect=connect)
+        rows = self.select(permissions, reader, _health_pieces(reader, prefix))
         index = instances_index(
-            permissions, reader, self.name, rows, CATALOG_TABLES, connect=self.connect
+            permissions, reader, name, CATALOG_TABLES, has_rows=bool(rows), connect=connect
         )
-        return index, rows
+        return index, nearest_first(reader, self.near, rows, NODE_OF_INSTANCE)
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         return instance_topics(reader, self.name, connect=self.connect)
 
 
-class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=True):
+class AllHealth(PagedList[InstanceHealth], tag="health-all", frozen=True, kw_only=True):
     """Every instance of every service with its checks: `list[InstanceHealth]`, by service name.
 
     `names` limits the services. `tags` and `passing_only` work as in `ServiceHealth`.
@@ -304,34 +263,36 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
 
     cache_policy = CachePolicy(is_stored=True)
     rest_factor = 20
+    agents_keep_pages = True
     filtered_by = ("node", "service")
     authorize = any_token
     visible = rows_where(may_read_instance)
 
     @override
-    def rows_as(
-        self, permissions: Permissions, reader: Reader
-    ) -> Generator[InstanceHealth, None, int]:
-        """Yield the readable rows.
+    def fits(self) -> Callable[[InstanceHealth], bool] | None:
+        return _instance_test(self.tags, {}, passing_only=self.passing_only)
 
-        If a requested service is hidden from the token, return the whole catalog's index, which
-        does not reveal whether the service exists.
-        """
-        named = (instances_of(reader, name) for name in sorted(set(map(fold, self.names))))
-        instances = chain.from_iterable(named) if self.names else INSTANCES.scan(reader)
-        tags = wanted_tags(self.tags)
-        for row in health_of(reader, instances, permissions):
-            if has_tags(row.service.tags, tags) and (not self.passing_only or is_passing(row)):
-                yield row
+    @override
+    def pages_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, Pages[InstanceHealth]]:
+        """If a requested service is hidden from the token, return the whole catalog's index, which
+        does not reveal whether the service exists."""
+        named = map(instances_prefix, sorted(set(map(fold, self.names))))
+        of_each = (
+            _health_pieces(reader, it) for it in (named if self.names else [INSTANCES.prefix])
+        )
+        rows = self.select(permissions, reader, chain.from_iterable(of_each))
         shows_all = permissions.allows("service", "", READ_ALL) or all(
             may_read_name(permissions, reader, name) for name in self.names
         )
-        return self.index(reader) if shows_all else max_index(reader, *CATALOG_TABLES)
+        return self.index(reader) if shows_all else max_index(reader, *CATALOG_TABLES), rows
 
     @override
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return self.tags is not None and not self.names and self.may_hide(permissions)
 
+    @override
     def index(self, reader: Reader) -> int:
         if not self.names:
             return max_index(reader, *CATALOG_TABLES)
@@ -341,6 +302,43 @@ class AllHealth(Listing[InstanceHealth], tag="health-all", frozen=True, kw_only=
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
         named = dict.fromkeys(map(service_topic, self.names))
         return tuple(named or map(table_topic, CATALOG_TABLES))
+
+
+def _instance_test(
+    tags: tuple[str, ...] | None, node_meta: dict[str, str], *, passing_only: bool
+) -> Callable[[InstanceHealth], bool] | None:
+    if not (tags or node_meta):
+        return is_passing if passing_only else None
+    wanted = wanted_tags(tags)
+    return lambda row: (
+        has_tags(row.service.tags, wanted)
+        and has_meta(row.node.meta, node_meta)
+        and (not passing_only or is_passing(row))
+    )
+
+
+def _health_pieces(reader: Reader, prefix: bytes) -> Iterator[bytes]:
+    """Yield the pages of a `Health` source, with the instances marked that fail open."""
+    source = Health(prefix)
+    pages = shared_pages(reader, source.decode, ())
+    tests: dict[bytes, Callable[[InstanceHealth], bool]] = {}
+
+    def is_last_good(row: InstanceHealth) -> bool:
+        among = instances_prefix(row.service.name) if prefix == INSTANCES.prefix else prefix
+        if among not in tests:
+            pieces = pieces_of(reader, Health(among))
+            tallies = (pages.result(it, tally, tally, size_of_objects) for it in pieces)
+            tests[among] = last_good(reader, tallies)
+        return tests[among](row)
+
+    for page in pages_of(reader, source):
+        for piece in page.pieces:
+            asks = page.note and pages.result(piece, _has_asking, _has_asking, lambda _: 0)
+            yield encode(marked(pages.shared_rows(piece), is_last_good)) if asks else piece
+
+
+def _has_asking(rows: list[InstanceHealth]) -> bool:
+    return any(map(asks_to_stay, rows))
 
 
 def health_of(
@@ -381,21 +379,14 @@ def _each_health(reader: Reader, name: str, *, connect: bool) -> Iterator[Instan
         yield from _with_checks(reader, name, [each], of_node, together=False)
 
 
-class NodeOverview(msgspec.Struct, frozen=True, gc=False):
-    """A node with its services and checks."""
-
-    node: Node
-    services: list[Service]
-    checks: list[Check]
-
-
-class NodeHealth(Listing[NodeOverview], tag="health-nodes", frozen=True, kw_only=True):
+class NodeHealth(PagedList[NodeOverview], tag="health-nodes", frozen=True, kw_only=True):
     """Nodes with their services and checks: `list[NodeOverview]`. All nodes if `node` is ""."""
 
     node: str = ""
 
     filtered_by = ("node", "service")
     uses_subject_index = True
+    agents_keep_pages = True
     authorize = any_token
 
     @override
@@ -408,16 +399,20 @@ class NodeHealth(Listing[NodeOverview], tag="health-nodes", frozen=True, kw_only
         return is_empty and self.node != "" and hides_name(permissions, "node", self.node)
 
     @override
-    def rows_as(
-        self, permissions: Permissions, reader: Reader
-    ) -> Generator[NodeOverview, None, int]:
-        one = get_node(reader, self.node) if self.node else None
-        nodes = NODES.scan(reader) if not self.node else iter([one] if one is not None else [])
-        for node in nodes:
-            if may_read_node(permissions, node):
-                services = services_of_node(reader, node.node)
-                yield _overview(permissions, node, services, checks_of_node(reader, node.node))
-        return max_index(reader, *CATALOG_TABLES)
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[NodeOverview]]:
+        """One row may have any number of hidden services. They are dropped while they are read."""
+        index = max_index(reader, *CATALOG_TABLES)
+        parts = [fold(self.node)] if self.node else []
+        if self.reads_all(permissions):
+            return index, self.select(permissions, reader, Overviews(NODES.key(*parts)))
+        rows = (
+            _overview(
+                permissions, it, services_of_node(reader, it.node), checks_of_node(reader, it.node)
+            )
+            for it in NODES.scan(reader, *parts)
+            if may_read_node(permissions, it)
+        )
+        return index, Pages(page_decoder(NodeOverview), encode_pages(rows))
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -487,34 +482,3 @@ def _checks_reader(
         if (own := grouped.get((fold(check.node), fold(check.service_id)))) is not None:
             own.append(check)
     return lambda service: grouped[fold(service.node), fold(service.id)]
-
-
-def _indexed_checks(reader: Reader, prefix: bytes, node: str | None) -> Iterator[tuple[str, bytes]]:
-    for name, key, _ in rows_by_node(reader, prefix, node):
-        # A restored state may have an index row without its check.
-        if (stored := reader.get(CHECKS.prefix + key)) is not None:
-            yield name, stored
-
-
-def _checks_index(reader: Reader, query: ServiceChecks | ChecksInState) -> int:
-    return max_index(reader, "checks", *(("nodes",) if query.node_meta else ()))
-
-
-def _selected(
-    permissions: Permissions,
-    reader: Reader,
-    found: Iterable[Check],
-    query: ServiceChecks | ChecksInState,
-) -> list[Check]:
-    """The readable checks whose node has every pair of `node_meta`, sorted by `near`."""
-
-    def fits(name: str) -> bool:
-        node = get_node(reader, name)
-        return node is not None and has_meta(node.meta, query.node_meta)
-
-    if query.node_meta:
-        node_fits = lru_cache(1)(fits)  # checks are in the order of their nodes
-        found = (check for check in found if node_fits(check.node))
-    checks: list[Check] = query.visible(permissions, found)
-    coordinates.sort_by_distance(reader, query.near, checks, lambda check: check.node)
-    return checks

@@ -5,15 +5,13 @@ It also computes the index and the topics of such a read.
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from registry.acl.permissions import Permissions
 from registry.state.base import CachePolicy, max_index
 from registry.state.catalog.records import (
     CONNECT,
     EXTINCTION_INDEX,
-    INSTANCES,
-    NODES,
     connect_topic,
     fold,
     get_service,
@@ -21,11 +19,9 @@ from registry.state.catalog.records import (
     service_index,
     service_topic,
 )
-from registry.state.tables import Table, rows_under
 from registry.state.topics import Topic, table_topic
-from registry.storage.keys import SEPARATOR, decode_part, encode_part
-from registry.storage.store import Reader, prefix_stop
-from registry.values.catalog import Node, Service
+from registry.storage.store import Reader
+from registry.values.catalog import Service
 
 #: The caching rule for queries that support `near`. With `near`, every write invalidates the cached
 #: result, because a new coordinate can reorder it without touching the query's topics.
@@ -52,69 +48,22 @@ def find_instances(reader: Reader, name: str, *, connect: bool) -> Iterator[Serv
     return filter(None, (get_service(reader, pointer.node, pointer.id) for pointer in pointers))
 
 
-def rows_on_nodes(
-    reader: Reader, table: Table[Any], name: str, start: bytes, stop: bytes | None
-) -> Iterator[tuple[bytes, bytes]]:
-    """The encoded rows of a service on the nodes with `start <= lower-case name < stop`.
-
-    The table must be ordered by service name and node. The returned keys start with the node.
-    """
-    prefix = table.key(fold(name))
-    end = prefix_stop(prefix) if stop is None else prefix + encode_part(stop)
-    cut = len(prefix)
-    return ((key[cut:], raw) for key, raw in reader.scan(prefix + encode_part(start), end))
-
-
-def rows_by_node(
-    reader: Reader, prefix: bytes, node: str | None
-) -> Iterator[tuple[str, bytes, bytes]]:
-    """Yield (lower-case node name, key, encoded record) for one node, or for all if None.
-
-    In the stored keys, the node's name must come right after `prefix`. The yielded keys lack
-    `prefix`.
-    """
-    part = None
-    name = ""
-    for key, raw in rows_under(reader, prefix, b"" if node is None else encode_part(node)):
-        if part is None or not key.startswith(part):
-            part = key.partition(SEPARATOR)[0] + SEPARATOR
-            name = decode_part(part).decode()
-        yield name, key, raw
-
-
-def instances_with_nodes(
-    reader: Reader, name: str, start: bytes, stop: bytes | None
-) -> Iterator[tuple[bytes, bytes, Node, Service]]:
-    """Yield (key, lower-case node name, node, instance) for a service on a range of nodes."""
-    last = b""
-    node_name = b""
-    node = None
-    for key, raw in rows_on_nodes(reader, INSTANCES, name, start, stop):
-        if (part := key.partition(SEPARATOR)[0] + SEPARATOR) != last:
-            stored = reader.get(NODES.prefix + part)
-            last = part
-            node_name = decode_part(part)
-            node = None if stored is None else NODES.decode(stored)
-        if node is not None:  # a restored state may have an instance without its node
-            yield key, node_name, node, INSTANCES.decode(raw)
-
-
 def instances_index(
     permissions: Permissions,
     reader: Reader,
     name: str,
-    rows: list[Any],
     tables: tuple[str, ...] = ("nodes", "services"),
     *,
+    has_rows: bool,
     connect: bool,
 ) -> int:
-    """The index to report for a read of the service `name` whose answer is `rows`.
+    """The index to report for a read of the service `name`.
 
     `tables` are the tables that the read uses; their index applies if the service does not exist.
     If the service is hidden, return the whole catalog's index, which does not reveal whether the
     service exists.
     """
-    if not (rows or may_read_name(permissions, reader, name)):
+    if not (has_rows or may_read_name(permissions, reader, name)):
         return max_index(reader, *CATALOG_TABLES)
     if connect:
         # Include the index of the whole table. Otherwise the result's index would not rise when a
@@ -122,7 +71,7 @@ def instances_index(
         proxies = find_instances(reader, name, connect=True)
         indexes = (max_index(reader, service_index(each.name)) for each in proxies)
         return max(max_index(reader, "services"), max(indexes, default=0))
-    if rows or any(instances_of(reader, name)):
+    if has_rows or any(instances_of(reader, name)):
         return max_index(reader, service_index(name))
     return max_index(reader, EXTINCTION_INDEX) or max_index(reader, *tables)
 

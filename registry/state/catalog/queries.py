@@ -5,14 +5,10 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from functools import lru_cache, partial
-from itertools import batched, chain, groupby
-from operator import itemgetter
-from typing import Any, override
+from collections.abc import Callable, Iterable
+from typing import override
 
 import msgspec
-from msgspec import Raw
 
 from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.state.acl.declarations import (
@@ -22,17 +18,14 @@ from registry.state.acl.declarations import (
     unfiltered,
 )
 from registry.state.base import CachePolicy, DiscoveryQuery, Query, max_index
-from registry.state.catalog import coordinates
+from registry.state.catalog.coordinates import NODE_NAME, NODE_OF_INSTANCE, nearest_first
 from registry.state.catalog.lookup import (
     CACHED_BY_NODE,
     CACHED_INSTANCES,
-    find_instances,
     has_meta,
     has_tags,
     instance_topics,
     instances_index,
-    instances_with_nodes,
-    rows_by_node,
     wanted_tags,
 )
 from registry.state.catalog.permissions import (
@@ -47,7 +40,6 @@ from registry.state.catalog.records import (
     NODE_IDS,
     NODES,
     SERVICES,
-    address_topic,
     fold,
     get_check,
     get_node,
@@ -58,10 +50,20 @@ from registry.state.catalog.records import (
     node_topic,
     services_of_node,
 )
-from registry.state.tables import Table, rows_under
+from registry.state.catalog.sources import (
+    Instances,
+    ServiceInstance,
+    ServiceTags,
+    Tagged,
+    instances_prefix,
+)
+from registry.state.lists.kept import pieces_of
+from registry.state.lists.pages import Pages, page_decoder
+from registry.state.lists.query import PagedList, paced, selection
+from registry.state.lists.sources import Records, Source
 from registry.state.topics import Topic, table_topic
-from registry.storage.store import Reader, prefix_stop
-from registry.values.catalog import Node, Service, ip_of
+from registry.storage.store import Reader
+from registry.values.catalog import Node, Service
 
 #: The servers' own service. It does not count as billable.
 _OWN_SERVICE = "consul"
@@ -71,15 +73,6 @@ _ID_PREFIX = re.compile(r"[0-9a-f-]{2,}")
 
 _TOPICS = (table_topic("services"), table_topic("nodes"))
 
-_encode = msgspec.msgpack.Encoder().encode
-
-
-class ServiceInstance(msgspec.Struct, frozen=True, gc=False):
-    """A service instance and the node on which it runs."""
-
-    node: Node
-    service: Service
-
 
 class NodeServicesResult(msgspec.Struct, frozen=True):
     """A node and its services, in the order of their ids."""
@@ -88,12 +81,15 @@ class NodeServicesResult(msgspec.Struct, frozen=True):
     services: list[Service]
 
 
-class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw_only=True):
-    """The nodes that have every key/value pair of `node_meta`: `list[Node]`."""
+class ListNodes(
+    DiscoveryQuery[list[Node]], PagedList[Node], tag="catalog-nodes", frozen=True, kw_only=True
+):
+    """The nodes that have every key/value pair of `node_meta`."""
 
     rpc_name = "Catalog.ListNodes"
     cache_policy = CACHED_BY_NODE
     waits_for = (table_topic("nodes"),)
+    agents_keep_pages = True
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
     near: str = ""
@@ -102,50 +98,28 @@ class ListNodes(DiscoveryQuery[list[Node]], tag="catalog-nodes", frozen=True, kw
     visible = rows_where(may_read_node)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[Node]]:
-        return self.index(reader), self.select(permissions, reader, NODES.scan(reader))
+    def fits(self) -> Callable[[Node], bool] | None:
+        return (lambda node: has_meta(node.meta, self.node_meta)) if self.node_meta else None
 
-    def index(self, reader: Reader) -> int:
-        return max_index(reader, "nodes")
-
-    def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
-        """Yield (lower-case name, encoded node) for one node, or for all if None."""
-        return ((name, raw) for name, _, raw in rows_by_node(reader, NODES.prefix, node))
-
-    def select(self, permissions: Permissions, reader: Reader, rows: Iterable[Node]) -> list[Node]:
-        """Filter the nodes by `node_meta` and for a token, and sort them by `near`."""
-        fitting = (node for node in rows if has_meta(node.meta, self.node_meta))
-        nodes: list[Node] = self.visible(permissions, fitting)
-        coordinates.sort_by_distance(reader, self.near, nodes, lambda node: node.node)
-        return nodes
+    @override
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[Node]]:
+        nodes = self.select(permissions, reader, Records.of(NODES))
+        return max_index(reader, "nodes"), nearest_first(reader, self.near, nodes, NODE_NAME)
 
 
-class Tagged(msgspec.Struct, frozen=True, gc=False):
-    """The fields of a `Service` that `ListServices` needs. Decoding skips the others."""
-
-    name: str = ""
-    tags: tuple[str, ...] | None = None
-
-
-_decode_tagged = msgspec.msgpack.Decoder(Tagged).decode
-
-
-def tagged_instances(reader: Reader, name: str | None = None) -> Iterator[Tagged]:
-    """Yield the name and tags of the instances of the service `name`, without most repetitions.
-
-    Without `name`, it covers all services, in the order of their lower-case names.
-    """
-    start = INSTANCES.prefix if name is None else INSTANCES.key(fold(name))
-    rows = map(_decode_tagged, map(itemgetter(1), reader.scan(start, prefix_stop(start))))
-    return chain.from_iterable(map(dict.fromkeys, batched(rows, 256, strict=False)))
-
-
-def merged_tags(services: Iterable[Service | Tagged]) -> dict[str, list[str]]:
-    """The names of the services with the tags of their instances, both sorted."""
+def by_name(services: Iterable[Service | Tagged]) -> list[Tagged]:
+    """Return each name of a service once, with the sorted tags of all its instances."""
     tags: dict[str, set[str]] = {}
     for service in services:
         tags.setdefault(service.name, set()).update(service.tags or ())
-    return {name: sorted(tags[name]) for name in sorted(tags)}
+    return [Tagged(name, tuple(sorted(own))) for name, own in tags.items()]
+
+
+def add_tags(tags: dict[str, list[str]], part: list[Tagged]) -> None:
+    """Add a result of `by_name`. The tags of each service stay sorted."""
+    for each in part:
+        own = each.tags or ()
+        tags[each.name] = sorted({*tags[each.name], *own}) if each.name in tags else list(own)
 
 
 class ListServices(
@@ -178,19 +152,26 @@ class ListServices(
 
     @override
     def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, dict[str, list[str]]]:
-        found = self._services(permissions, reader)
-        readable = (each for each in found if permissions.allows("service", each.name, "read"))
-        return self.index(reader), merged_tags(readable)
+        def readable(own: Permissions, services: Iterable[Service | Tagged]) -> list[Tagged]:
+            return [it for it in by_name(services) if own.allows("service", it.name, "read")]
 
-    def index(self, reader: Reader) -> int:
-        return max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
+        def on_readable_nodes(own: Permissions, rows: list[ServiceInstance]) -> list[Tagged]:
+            # Skip nodes that the token may not read: a match would reveal their metadata.
+            return readable(own, (it.service for it in rows if may_read_node(own, it.node)))
 
-    def _services(self, permissions: Permissions, reader: Reader) -> Iterable[Service | Tagged]:
-        if not self.node_meta:
-            return tagged_instances(reader)
-        # Skip nodes that the token may not read: a match would reveal their metadata.
-        found = _instances_on_nodes(reader, self.node_meta)
-        return (each.service for each in found if may_read_node(permissions, each.node))
+        decode = page_decoder(Tagged)
+        if self.node_meta:
+            source = Instances(SERVICES.prefix, frozenset(self.node_meta.items()))
+            pieces, decoders = pieces_of(reader, source), (source.decode, decode)
+            pages = selection(self, permissions, reader, pieces, decoders, on_readable_nodes)
+        else:
+            pieces = pieces_of(reader, ServiceTags(INSTANCES.prefix))
+            pages = selection(self, permissions, reader, pieces, (decode, decode), readable)
+        tags: dict[str, list[str]] = {}
+        for piece in paced(reader, pages.drain()):
+            add_tags(tags, pages.shared_rows(piece))
+        index = max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
+        return index, dict(sorted(tags.items()))
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -198,7 +179,11 @@ class ListServices(
 
 
 class ServiceNodes(
-    DiscoveryQuery[list[ServiceInstance]], tag="catalog-service", frozen=True, kw_only=True
+    DiscoveryQuery[list[ServiceInstance]],
+    PagedList[ServiceInstance],
+    tag="catalog-service",
+    frozen=True,
+    kw_only=True,
 ):
     """The instances of a service: `list[ServiceInstance]`.
 
@@ -216,40 +201,28 @@ class ServiceNodes(
 
     rpc_name = "Catalog.ServiceNodes"
     cache_policy = CACHED_INSTANCES
+    agents_keep_pages = True
     uses_subject_index = True
     authorize = any_token
     visible = rows_where(may_read_instance)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
-        node_of = lru_cache(1)(partial(get_node, reader))  # instances are in the order of nodes
-        rows = (
-            ServiceInstance(node, service)
-            for service in find_instances(reader, self.name, connect=self.connect)
-            if (node := node_of(service.node))  # a restored state may lack an instance's node
-        )
-        return self.select(permissions, reader, rows)
+    def fits(self) -> Callable[[ServiceInstance], bool] | None:
+        if not (self.tags or self.node_meta):
+            return None
+        tags, meta = wanted_tags(self.tags), self.node_meta
+        return lambda row: has_tags(row.service.tags, tags) and has_meta(row.node.meta, meta)
 
-    def named_rows(
-        self, reader: Reader, start: bytes, stop: bytes | None
-    ) -> Iterator[tuple[bytes, ServiceInstance]]:
-        """Yield (lower-case node name, instance) for the nodes from `start` up to `stop`."""
-        for _, name, node, service in instances_with_nodes(reader, self.name, start, stop):
-            yield name, ServiceInstance(node, service)
-
-    def select(
-        self, permissions: Permissions, reader: Reader, rows: Iterable[ServiceInstance]
-    ) -> tuple[int, list[Any]]:
-        """Filter and sort the service's instances, and return `(index, instances)`."""
-        tags = wanted_tags(self.tags)
-        fitting = (
-            each
-            for each in rows
-            if has_tags(each.service.tags, tags) and has_meta(each.node.meta, self.node_meta)
+    @override
+    def pages_as(
+        self, permissions: Permissions, reader: Reader
+    ) -> tuple[int, Pages[ServiceInstance]]:
+        source = Instances(instances_prefix(self.name, connect=self.connect))
+        rows = self.select(permissions, reader, source)
+        index = instances_index(
+            permissions, reader, self.name, has_rows=bool(rows), connect=self.connect
         )
-        found = self.visible(permissions, fitting)
-        coordinates.sort_by_distance(reader, self.near, found, lambda each: each.service.node)
-        return instances_index(permissions, reader, self.name, found, connect=self.connect), found
+        return index, nearest_first(reader, self.near, rows, NODE_OF_INSTANCE)
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:
@@ -329,12 +302,16 @@ def find_node(reader: Reader, name_or_id: str) -> Node | None:
 
 
 class ListInstances(
-    DiscoveryQuery[list[ServiceInstance]], tag="catalog-instances", frozen=True, kw_only=True
+    DiscoveryQuery[list[ServiceInstance]],
+    PagedList[ServiceInstance],
+    tag="catalog-instances",
+    frozen=True,
+    kw_only=True,
 ):
-    """The instances on all nodes that have every key/value pair of `node_meta`:
-    `list[ServiceInstance]`."""
+    """The instances on all nodes that have every key/value pair of `node_meta`."""
 
     waits_for = _TOPICS
+    agents_keep_pages = True
 
     node_meta: dict[str, str] = msgspec.field(default_factory=dict)
 
@@ -342,26 +319,12 @@ class ListInstances(
     visible = rows_where(may_read_instance)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ServiceInstance]]:
-        found = self.visible(permissions, _instances_on_nodes(reader, self.node_meta))
-        return self.index(reader), found
+    def source(self) -> Source[ServiceInstance]:
+        return Instances(SERVICES.prefix, frozenset(self.node_meta.items()))
 
+    @override
     def index(self, reader: Reader) -> int:
         return max_index(reader, "services", "nodes")
-
-    def stored_rows(self, reader: Reader, node: str | None) -> Iterator[tuple[str, bytes]]:
-        """Yield (lower-case node name, encoded instance) for one node, or for all if None."""
-        for name, rows in groupby(rows_by_node(reader, SERVICES.prefix, node), itemgetter(0)):
-            if (stored := reader.get(NODES.key(name))) is not None:
-                for _, _, raw in rows:
-                    yield name, _encode({"node": Raw(stored), "service": Raw(raw)})
-
-
-def _instances_on_nodes(reader: Reader, node_meta: dict[str, str]) -> Iterable[ServiceInstance]:
-    for node in NODES.scan(reader):
-        if has_meta(node.meta, node_meta):
-            for service in services_of_node(reader, node.node):
-                yield ServiceInstance(node, service)
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
@@ -426,60 +389,6 @@ class CountUsage(Query[Usage], tag="catalog-usage", frozen=True, kw_only=True):
             by_kind={kind: count for kind, count in kinds.items() if kind},
         )
         return max_index(reader, "services", "nodes"), usage
-
-
-class AddressOwners(msgspec.Struct, frozen=True):
-    """The names of the nodes and of the services that are registered with one IP address."""
-
-    nodes: list[str]
-    services: list[str]
-
-    def __bool__(self) -> bool:
-        return bool(self.nodes or self.services)
-
-
-class _Addressed(msgspec.Struct, frozen=True, gc=False):
-    address: str = ""
-
-
-_decode_addressed = msgspec.msgpack.Decoder(_Addressed).decode
-
-
-class FindAddress(Query[AddressOwners], tag="address-owners", frozen=True, kw_only=True):
-    """Find the nodes and services that have an IP address. Returns `AddressOwners`, in node order.
-
-    Any spelling of the address matches. The query scans the tables: an index of addresses would
-    slow down every registration, and agents cache the results.
-    """
-
-    address: str
-
-    cache_policy = CachePolicy(is_stored=True)
-    authorize = any_token
-    visible = unfiltered
-
-    @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, AddressOwners]:
-        nodes = self._owners(reader, NODES)
-        services = readable_instances(permissions, reader, self._owners(reader, SERVICES))
-        return max_index(reader, "nodes", "services"), AddressOwners(
-            [node.node for node in nodes if may_read_node(permissions, node)],
-            [service.name for service in services],
-        )
-
-    def _owners[T: (Node, Service)](self, reader: Reader, table: Table[T]) -> Iterator[T]:
-        wanted = ip_of(self.address) or self.address
-        text = b"" if ":" in self.address else self.address.encode("utf-8", "replace")
-        for _, raw in rows_under(reader, table.prefix):
-            if text not in raw and b"ffff:" not in raw.lower():
-                continue  # cannot match: the row has neither the IPv4 text nor an IPv6-mapped form
-            address = _decode_addressed(raw).address
-            if address and (ip_of(address) or address) == wanted:
-                yield table.decode(raw)
-
-    @override
-    def topics(self, reader: Reader) -> tuple[Topic, ...]:
-        return (address_topic(self.address),)
 
 
 class FindHolder(Query[str], tag="holder", frozen=True, kw_only=True):

@@ -29,9 +29,15 @@ class BoundedDict[K, V](MutableMapping[K, V]):
         self._entries[key] = value, size
         self.size += size
         is_full = self.size > self._size_max
-        while self.size > self._size_max:
-            del self[next(iter(self._entries))]
+        if is_full:
+            self.resize(self._size_max)
         return is_full
+
+    def resize(self, size_max: int) -> None:
+        """Change the limit, and drop the oldest entries until the others fit."""
+        self._size_max = size_max
+        while self.size > size_max:
+            del self[next(iter(self._entries))]
 
     @overload
     def get(self, key: K, /) -> V | None: ...

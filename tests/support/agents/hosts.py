@@ -8,11 +8,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from registry.agent.extensions import agent_hook
 from registry.agent.gossip.consul_servers import CONSUL_SERVERS
 from registry.agent.plugin_calls import plugin_call_table
 from registry.calls.credentials import KeysCall
-from registry.config.values import AgentConfig
 from registry.hooks import ExternalLog
 from registry.rpc.pool import RpcPoolSettings
 from registry.server.build import build_server
@@ -128,7 +126,6 @@ def server_without_agent(
     machine = StateMachine(store, report=log_failure)
     plugins = shared_builtin_plugins()
     of_features = {each.request: each.answer for each in plugins.call_handlers()}
-    extensions = plugins.from_features(agent_hook, AgentConfig(server=True))
     return build_server(
         settings,
         store,
@@ -136,6 +133,5 @@ def server_without_agent(
         replace(host, **of_host),
         calls={**of_features, **plugin_call_table(plugins)},
         extend=lambda parts: plugins.from_features(server_hook, parts),
-        caches=[create(machine) for each in extensions for create in each.query_caches],
         rng=rng,
     )

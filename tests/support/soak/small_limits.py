@@ -47,8 +47,9 @@ CONSTANTS: dict[str, dict[str, object]] = {
     "http.endpoints.misdirected": {"_REMEMBERED_MAX": 32},
     "server.acl.authorizer": {"TOKENS_MAX": 32},
     "server.cluster.autopilot": {"SAMPLES_MAX": 60},
-    "server.reads.list_cache": {"BYTES_MAX": 32 << 10},
     "state.kv": {"TOMBSTONE_TTL_MS": 30_000},
+    "state.lists.memory": {"BYTES_MAX": 512 << 10},
+    "state.lists.written": {"KEYS_MAX": 200},
     "state.recent_changes": {"ROWS_MAX": 200, "KEY_ROWS_MAX": 200},
     "state.subjects": {"ROWS_MAX": 1024},
 }

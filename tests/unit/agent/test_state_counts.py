@@ -12,11 +12,18 @@ from registry.state.catalog.queries import CountUsage
 from registry.state.kv import KvSet
 from registry.testing.consensus import InstantBackend
 from registry.values.catalog import Check, Service
+from support.inputs.list_changes import small_pages
+
+
+@pytest.fixture(autouse=True)
+def _small_pages():
+    with small_pages():
+        yield
 
 
 def measured(counts, machine):
     with closing(machine.snapshot()) as snapshot:
-        return list(counts.measure_at(machine.index, machine.recent)(snapshot))
+        return list(counts.measure(machine.lists.at_present()(snapshot)))
 
 
 def registration(node, service_id, name, status="passing", of_node=False):
@@ -46,7 +53,7 @@ async def test_they_equal_a_whole_count_after_any_change(seed):
         ]
         await backend.write(rng.choice(commands))
         found = measured(counts, backend.machine)
-        assert found == measured(whole := StateCounts(), backend.machine)
+        assert found == list((whole := StateCounts()).measure(backend.machine.reader))
         assert counts.instances == whole.instances
     values = {each.name: each.value for each in found}
     with closing(backend.machine.snapshot()) as snapshot:
@@ -56,7 +63,7 @@ async def test_they_equal_a_whole_count_after_any_change(seed):
     assert values["state.billable_service_instances"] == usage.billable
 
 
-async def test_only_a_changed_service_is_counted_again(monkeypatch):
+async def test_only_a_changed_page_is_counted_again(monkeypatch):
     backend, counts = InstantBackend(), StateCounts()
     for at in range(50):
         await backend.write(registration(f"n{at}", "i", f"s{at}"))
@@ -66,4 +73,4 @@ async def test_only_a_changed_service_is_counted_again(monkeypatch):
     await backend.write(KvSet(key=b"a", value=b""))
     await backend.write(registration("n7", "i", "s7", "critical"))
     measured(counts, backend.machine)
-    assert len(counted) == 1
+    assert 1 <= len(counted) <= 5

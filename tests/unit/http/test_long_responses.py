@@ -7,8 +7,8 @@ import httpx
 import msgspec
 import pytest
 
-from registry.http.schemas import overviews
-from registry.http.schemas.overviews import summary_json
+from registry.features.console.endpoints import catalog
+from registry.http.schemas.overviews import summary_object
 from registry.http.server import HttpServer
 from registry.runtime.background import Throttle
 from registry.server import long_reads
@@ -16,7 +16,8 @@ from registry.state.base import Query, ReadOptions, ReadResult
 from registry.state.catalog.commands import Register
 from registry.state.catalog.summaries import ServiceSummary
 from registry.state.kv import KvSet
-from registry.state.pages import Pages, encode_pages
+from registry.state.lists.pages import Pages, encode_pages
+from registry.state.results import pages_decoder
 from registry.state.sessions import SessionCreate
 from registry.testing.consensus import InstantBackend
 from registry.testing.plain_http import plain_client
@@ -53,14 +54,13 @@ class PagingBackend(InstantBackend):
     given = 0
 
     async def read(self, query: Query, options: ReadOptions, token: str = "") -> ReadResult:
-        if not self.pages:
-            return await super().read(query, options)
         whole = msgspec.structs.replace(options, takes_pages=False)
         result = await super().read(query, whole)
-        if not (options.takes_pages and isinstance(result.value, list)):
+        if not (self.pages and options.takes_pages and isinstance(result.value, list)):
             return result
         self.given += 1
-        return msgspec.structs.replace(result, value=Pages(type(query), encode_pages(result.value)))
+        pages = Pages(pages_decoder(type(query)), encode_pages(result.value))
+        return msgspec.structs.replace(result, value=pages)
 
 
 async def filled() -> PagingBackend:
@@ -115,13 +115,15 @@ async def test_long_summaries_are_made_with_pauses(
     server = await serve(backend=backend)
     done: list[str] = []
 
-    def show_and_tell(summary: ServiceSummary) -> bytes:
+    def show_and_tell(summary: ServiceSummary) -> object:
         done.append("summary")
-        return summary_json(summary)
+        return summary_object(summary)
 
-    monkeypatch.setattr(overviews, "summary_json", show_and_tell)
+    monkeypatch.setattr(catalog, "summary_object", show_and_tell)
+    monkeypatch.setattr("registry.state.lists.pages.PAGE_BYTES", 1)  # one summary for each page
+    monkeypatch.setattr("registry.runtime.background.LOOP_SLICE_S", -1.0)
     monkeypatch.setattr(Throttle, "step", lambda _: done.append("step"))
     async with plain_client(f"http://127.0.0.1:{server.port}") as client:
         found = (await client.get("/v1/internal/ui/services")).json()
     assert [each["Name"] for each in found] == ["a", "b", "c"]
-    assert done[done.index("summary") :] == ["summary", "step"] * 3
+    assert done[done.index("summary") :] == ["summary", *["summary", "step"] * 2]

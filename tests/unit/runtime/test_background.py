@@ -12,7 +12,6 @@ from registry.runtime import background
 from registry.runtime.background import (
     ComputationCancelled,
     Throttle,
-    UrgentThrottle,
     file_in_background,
     in_background,
 )
@@ -78,8 +77,9 @@ async def test_urgent_work_does_not_wait_for_a_free_worker() -> None:
 
 def test_more_computations_sleep_longer(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
-    worked = iter([0.0, 0.002, 0.002, 0.004, 0.004, 0.0041])
+    worked = iter([0.0, *[0.002] * 3, *[0.004] * 3, 0.0041])
     monkeypatch.setattr(time, "thread_time", lambda: next(worked))
+    monkeypatch.setattr(time, "process_time", itertools.count(1).__next__)  # others are busy
     monkeypatch.setattr(time, "perf_counter", itertools.count().__next__)
     monkeypatch.setattr(time, "sleep", slept.append)
     throttle = Throttle()
@@ -105,14 +105,14 @@ def test_a_step_reads_the_cpu_time_only_if_the_slice_may_be_over(
     assert looks == [0.0, 0.0015, 0.003]
 
 
-def test_urgent_work_sleeps_only_for_other_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_computation_sleeps_only_for_other_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
     own_s = others_s = 0.0
     monkeypatch.setattr(time, "thread_time", lambda: own_s)
     monkeypatch.setattr(time, "perf_counter", lambda: own_s + others_s)
     monkeypatch.setattr(time, "process_time", lambda: own_s + others_s)
     monkeypatch.setattr(time, "sleep", slept.append)
-    throttle = UrgentThrottle()
+    throttle = Throttle()
     monkeypatch.setattr(background, "_throttles", {throttle})
     for of_others_s, pauses in ((0, 0), (0.0001, 1), (0, 1)):
         own_s, others_s = own_s + 0.002, others_s + of_others_s

@@ -1,10 +1,11 @@
 """Reads that take longer than one loop iteration return the same results on every server."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain, pairwise
+from itertools import pairwise
+from typing import Any
 
 import pytest
 
@@ -13,26 +14,18 @@ from registry.rpc.caller import RemoteClient
 from registry.rpc.stream import Hello
 from registry.runtime.background import Throttle, in_background
 from registry.server import long_reads
-from registry.server.long_reads import (
-    ResumableRead,
-    answer_on_snapshot,
-    list_or_pages,
-    read_on_snapshot,
-)
+from registry.server.long_reads import answer_on_snapshot, read_on_snapshot
 from registry.server.peers import result_cursors
 from registry.server.peers.result_cursors import ResultCursors
-from registry.server.reads import paged_cache
 from registry.server.reads.read_runner import Reads
-from registry.state import pages
 from registry.state.base import Query, ReadOptions
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import AllHealth, ServiceHealth
 from registry.state.catalog.queries import ListNodes, ListServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
-from registry.state.kv import ENTRIES, KvSet
-from registry.state.pages import PAGE_BYTES, Pages, encode_pages
-from registry.storage.store import Reader, prefix_stop
-from registry.storage.throttled import through
+from registry.state.kv import KvSet
+from registry.state.lists import sources
+from registry.state.lists.pages import PAGE_BYTES, Pages, encode_pages, page_decoder
 from registry.testing.consensus import AlwaysLeader
 from registry.values.catalog import Check, Service
 from support.agents.servers import LocalCluster
@@ -53,16 +46,6 @@ def every_read_is_long() -> Iterator[None]:
         patch.setattr(long_reads, "in_background", slowly)
         patch.setattr(long_reads, "FIRST_SLICE_S", -1.0)
         patch.setattr(long_reads, "_LIST_ROWS_MAX", 3)
-        yield
-
-
-@contextmanager
-def every_read_is_suspended() -> Iterator[None]:
-    """Reads that yield rows move to the background after their first rows."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(long_reads, "FIRST_SLICE_S", 1000.0)
-        patch.setattr(long_reads, "_SUSPEND_SHARE", 0.0)
-        patch.setattr(long_reads, "_ROWS_PER_LOOK", 1)
         yield
 
 
@@ -98,17 +81,10 @@ QUERIES = [
 ]
 
 
-async def test_a_long_read_returns_the_same_as_a_short_one(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(paged_cache, "PAGE_BYTES", 1000)  # a single page is returned as a list
-    monkeypatch.setattr("registry.state.pages.PAGE_BYTES", 100)
+async def test_a_long_read_returns_the_same_as_a_short_one(cluster: LocalCluster) -> None:
     leader = await cluster.leader()
     for query in QUERIES:
-        with every_read_is_suspended():
-            resumed = await leader.server.read(query, ReadOptions())
         short = await leader.server.read(query, ReadOptions())
-        assert resumed == short
         assert not isinstance(short.value, Pages)
         with every_read_is_long():
             for member in cluster.members:
@@ -135,10 +111,7 @@ async def test_a_long_read_returns_the_state_of_one_moment(cluster: LocalCluster
     assert read.result() == before
 
 
-async def test_a_long_read_can_block(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("registry.state.pages.PAGE_BYTES", 100)  # one page is returned as a list
+async def test_a_long_read_can_block(cluster: LocalCluster) -> None:
     leader = (await cluster.leader()).server
     query: Query = KvKeys(prefix=b"t/")
     with every_read_is_long():
@@ -166,16 +139,15 @@ async def test_a_long_read_pauses_between_pages(
         replica.apply(KvSet(key=b"%d" % number))
     done: list[str] = []
 
-    def encode_and_record(rows: Iterable[object]) -> Iterator[bytes]:
-        for page in encode_pages(rows):
+    def read_and_record(*arguments: Any) -> Iterator[sources.Page]:
+        for page in sources.read_pages(*arguments):
             done.append("page")
             yield page
 
-    monkeypatch.setattr(pages, "PAGE_BYTES", 1)  # one row per page
-    monkeypatch.setattr(long_reads, "_LIST_ROWS_MAX", 3)
-    monkeypatch.setattr(long_reads, "encode_pages", encode_and_record)
+    monkeypatch.setattr(sources.Source, "rows_max", 1)
+    monkeypatch.setattr("registry.state.lists.kept.read_pages", read_and_record)
     monkeypatch.setattr(Throttle, "step", lambda _: done.append("step"))
-    await answer_on_snapshot(query, replica.machine.snapshot(), takes_pages=True)
+    await answer_on_snapshot(query, replica.machine, takes_pages=True)
     assert done.count("page") == ROWS
     assert ("page", "page") not in pairwise(done)
 
@@ -222,31 +194,6 @@ async def test_a_change_during_a_long_read_wakes_it() -> None:
     assert b"new" in read.result().value
 
 
-@pytest.mark.parametrize("reverse", [False, True])
-@pytest.mark.parametrize("limit", [None, 2, 7])
-async def test_a_suspended_read_continues_where_it_was(reverse: bool, limit: int | None) -> None:
-    replica = Replica()
-    replica.apply_all([KvSet(key=b"%d" % number) for number in range(10)])
-    produced = []
-
-    def produce(reader: Reader) -> Iterator[object]:
-        unstarted = reader.scan(ENTRIES, prefix_stop(ENTRIES))
-        pairs = reader.scan(ENTRIES, prefix_stop(ENTRIES), reverse=reverse, limit=limit)
-        for key, value in through(reader, chain(pairs, unstarted)):
-            produced.append(key)
-            yield key, value, reader.get(key)
-
-    expected = list(produce(replica.machine.reader))
-    produced.clear()
-    with every_read_is_suspended():
-        read = ResumableRead(replica.machine.reader, produce)
-    assert 0 < len(read.rows) <= 2
-    snapshot = replica.machine.snapshot()
-    replica.apply_all([KvSet(key=b"%d" % number, value=b"new") for number in range(20)])
-    assert await read_on_snapshot(snapshot, lambda reader: list(read.resume(reader))) == expected
-    assert len(produced) == len(expected)
-
-
 @pytest.mark.parametrize(
     ("count", "size", "kind"),
     [(1000, 100, list), (20, PAGE_BYTES, Pages), (5000, 5, Pages)],
@@ -254,14 +201,14 @@ async def test_a_suspended_read_continues_where_it_was(reverse: bool, limit: int
 )
 async def test_only_a_large_list_becomes_pages(count: int, size: int, kind: type) -> None:
     rows = [b"%0*d" % (size, number) for number in range(count)]
-    collect = partial(list_or_pages, KvKeys, iter(rows))
+    collect = partial(long_reads._list_or_pages, KvKeys, iter(rows))
     found = await read_on_snapshot(Replica().machine.snapshot(), collect)
     assert type(found) is kind
     assert (list(found.rows()) if isinstance(found, Pages) else found) == rows
 
 
 def pages_of(count: int) -> Pages:
-    return Pages(KvKeys, encode_pages(b"%0100d" % number for number in range(count)))
+    return Pages(page_decoder(bytes), encode_pages(b"%0100d" % number for number in range(count)))
 
 
 class TestResultCursors:

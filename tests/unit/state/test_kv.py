@@ -21,7 +21,7 @@ from registry.state.kv import (
 )
 from registry.state.kv_expiry import TOMBSTONE_TTL_MS, next_purge_ms
 from registry.state.topics import Topic, kv_topic, kv_tree_topic
-from support.agents.state import Replica, key_topics
+from support.agents.state import Replica, RowCounter, key_topics
 from support.invariants import assert_state
 
 U64_MAX = (1 << 64) - 1
@@ -179,13 +179,10 @@ def test_the_folders_of_the_root_are_listed_without_reading_their_keys(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put(replica, b"a", b"a0", b"\xff/1", b"\xff/2", *(b"a/%d" % number for number in range(50)))
-    monkeypatch.setattr("registry.state.key_listings._SKIP_AFTER", 2)
-    read = []
-    cut = KvKeys._cut
-    monkeypatch.setattr(KvKeys, "_cut", lambda self, key: read.append(key) or cut(self, key))
-    index, names = KvKeys(separator=b"/").run(replica.machine.reader)
+    monkeypatch.setattr("registry.state.lists.sources._SKIP_AFTER", 2)
+    index, names = KvKeys(separator=b"/").run(reader := RowCounter(replica.machine.reader))
     assert (index, names) == (replica.index, [b"a", b"a/", b"a0", b"\xff/"])
-    assert read == [b"a", b"a/0", b"a/1", b"a0", b"\xff/1", b"\xff/2"]
+    assert reader.rows < 12
 
 
 def test_a_listing_is_in_key_order_with_values(replica: Replica) -> None:

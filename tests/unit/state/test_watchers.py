@@ -63,6 +63,7 @@ from registry.state import locks
 from registry.state.acl import grants, replicas
 from registry.state.base import Command, Query
 from registry.state.catalog import lookup
+from registry.state.catalog.addresses import FindAddress
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.coordinates import GetCoordinates, ListCoordinates
 from registry.state.catalog.health import (
@@ -75,7 +76,6 @@ from registry.state.catalog.health import (
 )
 from registry.state.catalog.queries import (
     CountUsage,
-    FindAddress,
     FindHolder,
     ListInstances,
     ListNodes,

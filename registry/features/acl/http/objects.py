@@ -195,7 +195,7 @@ def variables_object(variables: TemplateVariables | None) -> TemplateVariablesOb
 
 
 def _links(links: tuple[AclLink, ...]) -> list[AclLinkObject] | UnsetType:
-    return [AclLinkObject.of(each) for each in links] or UNSET
+    return [AclLinkObject(each.id, each.name) for each in links] or UNSET
 
 
 def _service_identities(holder: Token | AclRole) -> list[ServiceIdentityObject] | UnsetType:

@@ -1,6 +1,6 @@
 """The commands and queries of legacy tokens, which contain rules and use their secret as id."""
 
-from collections.abc import Generator
+from collections.abc import Iterator
 from typing import override
 
 from msgspec.structs import replace
@@ -9,7 +9,7 @@ from registry.acl.permissions import Permissions
 from registry.acl.rules import rules_error
 from registry.characters import is_printable
 from registry.features.acl.state.bootstrap import BOOTSTRAPPED
-from registry.features.acl.state.tokens import free_expired_ids, ordered_by_secret
+from registry.features.acl.state.tokens import free_expired_ids
 from registry.features.acl.state.validation import size_refusal
 from registry.state.acl.setup import CONFIGURED, FORMERLY_CONFIGURED, MANAGEMENT_LINKS
 from registry.state.acl.tables import (
@@ -24,7 +24,9 @@ from registry.state.acl.tables import (
     save_token,
     token_with_secret,
 )
-from registry.state.base import Listing, Refused, Transaction
+from registry.state.base import Refused, Transaction
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Converted, Source
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_SECRET, MANAGEMENT_POLICY_ID, Token
 
@@ -97,9 +99,9 @@ class DestroyLegacyToken(GlobalCommand[None], tag="acl-legacy-destroy", frozen=T
 
 
 class ListLegacyTokens(
-    AclQuery[list[Token]], Listing[Token], tag="acl-legacy-tokens", frozen=True, kw_only=True
+    AclQuery[list[Token]], PagedList[Token], tag="acl-legacy-tokens", frozen=True, kw_only=True
 ):
-    """All legacy tokens, by secret. They include the secrets, so the query needs acl write."""
+    """All legacy tokens, by accessor. They include the secrets, so the query needs acl write."""
 
     uses_subject_index = True
     reads_tokens = True
@@ -110,6 +112,13 @@ class ListLegacyTokens(
         permissions.validate("acl", "", "write")
 
     @override
-    def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        yield from ordered_by_secret(filter(legacy_type_of, TOKENS.scan(reader)))
+    def source(self) -> Source[Token]:
+        return Converted.of(TOKENS, Token, _legacy_tokens)
+
+    @override
+    def index(self, reader: Reader) -> int:
         return acl_index(reader)
+
+
+def _legacy_tokens(reader: Reader, tokens: Iterator[Token]) -> Iterator[Token]:
+    return filter(legacy_type_of, tokens)

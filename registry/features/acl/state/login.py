@@ -11,7 +11,7 @@ leader validates configurations, selectors and bearer tokens before it proposes 
 
 import re
 import uuid
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Self, override
 
@@ -43,7 +43,9 @@ from registry.state.acl.tables import (
     save_token,
     with_current_links,
 )
-from registry.state.base import Listing, NeededStep, Refused, Transaction, max_index
+from registry.state.base import NeededStep, Refused, Transaction, max_index
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Converted, Records, Source
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -334,7 +336,7 @@ class GetAuthMethod(AclQuery[AclAuthMethod | None], tag="acl-method", frozen=Tru
 
 class ListAuthMethods(
     AclQuery[list[AclAuthMethod]],
-    Listing[AclAuthMethod],
+    PagedList[AclAuthMethod],
     tag="acl-methods",
     frozen=True,
     kw_only=True,
@@ -345,14 +347,21 @@ class ListAuthMethods(
     waits_for = (_topic("method"),)
 
     @override
-    def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
-        yield from (replace(method, config="{}") for method in _METHODS.scan(reader))
+    def source(self) -> Source[AclAuthMethod]:
+        return Converted.of(_METHODS, AclAuthMethod, _without_config)
+
+    @override
+    def index(self, reader: Reader) -> int:
         return max_index(reader, _INDEX)
+
+
+def _without_config(reader: Reader, methods: Iterator[AclAuthMethod]) -> Iterator[AclAuthMethod]:
+    return (replace(method, config="{}") for method in methods)
 
 
 class ListOidcMethods(
     AclQuery[list[AclAuthMethod]],
-    Listing[AclAuthMethod],
+    PagedList[AclAuthMethod],
     tag="acl-oidc-methods",
     frozen=True,
     kw_only=True,
@@ -364,11 +373,17 @@ class ListOidcMethods(
     waits_for = (_topic("method"),)
 
     @override
-    def rows(self, reader: Reader) -> Generator[AclAuthMethod, None, int]:
-        for method in _METHODS.scan(reader):
-            if method.type == "oidc":
-                yield AclAuthMethod(name=method.name, display_name=method.display_name)
+    def source(self) -> Source[AclAuthMethod]:
+        return Converted.of(_METHODS, AclAuthMethod, _oidc_names)
+
+    @override
+    def index(self, reader: Reader) -> int:
         return max_index(reader, _INDEX)
+
+
+def _oidc_names(reader: Reader, methods: Iterator[AclAuthMethod]) -> Iterator[AclAuthMethod]:
+    oidc = (method for method in methods if method.type == "oidc")
+    return (AclAuthMethod(name=it.name, display_name=it.display_name) for it in oidc)
 
 
 class GetBindingRule(
@@ -391,7 +406,11 @@ class GetBindingRule(
 
 
 class ListBindingRules(
-    AclQuery[list[BindingRule]], Listing[BindingRule], tag="acl-bindings", frozen=True, kw_only=True
+    AclQuery[list[BindingRule]],
+    PagedList[BindingRule],
+    tag="acl-bindings",
+    frozen=True,
+    kw_only=True,
 ):
     """Lists the binding rules of one auth method, or of all methods if the name is ""."""
 
@@ -400,8 +419,11 @@ class ListBindingRules(
     uses_subject_index = True
 
     @override
-    def rows(self, reader: Reader) -> Generator[BindingRule, None, int]:
-        yield from _RULES.scan(reader, *filter(None, [fold(self.auth_method)]))
+    def source(self) -> Source[BindingRule]:
+        return Records.of(_RULES, *filter(None, [fold(self.auth_method)]))
+
+    @override
+    def index(self, reader: Reader) -> int:
         return max_index(reader, _INDEX)
 
     @override

@@ -1,7 +1,7 @@
 """The commands and queries of policies and roles."""
 
 import uuid
-from collections.abc import Generator
+from collections.abc import Callable, Iterator
 from typing import Final, Self, override
 
 from msgspec.structs import replace
@@ -24,7 +24,9 @@ from registry.state.acl.tables import (
     AclQuery,
     GlobalCommand,
 )
-from registry.state.base import Listing, Refused, Transaction, max_index
+from registry.state.base import Refused, Transaction, max_index
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Converted, Records, Source
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import (
@@ -115,16 +117,20 @@ class GetPolicy(AclQuery[Policy | Refused | None], tag="acl-policy", frozen=True
 
 
 class ListPolicies(
-    AclQuery[list[Policy]], Listing[Policy], tag="acl-policies", frozen=True, kw_only=True
+    AclQuery[list[Policy]], PagedList[Policy], tag="acl-policies", frozen=True, kw_only=True
 ):
     """All policies."""
 
     uses_subject_index = True
     waits_for = (POLICIES.topic,)
+    agents_keep_pages = True
 
     @override
-    def rows(self, reader: Reader) -> Generator[Policy, None, int]:
-        yield from POLICIES.scan(reader)
+    def source(self) -> Source[Policy]:
+        return Records.of(POLICIES)
+
+    @override
+    def index(self, reader: Reader) -> int:
         return max_index(reader, RULES_INDEX)
 
 
@@ -195,22 +201,32 @@ class GetRole(AclQuery[AclRole | Refused | None], tag="acl-role", frozen=True, k
 
 
 class ListRoles(
-    AclQuery[list[AclRole]], Listing[AclRole], tag="acl-roles", frozen=True, kw_only=True
+    AclQuery[list[AclRole]], PagedList[AclRole], tag="acl-roles", frozen=True, kw_only=True
 ):
     """Lists all roles, or only the roles that link to a given policy."""
 
     uses_subject_index = True
     waits_for = (ROLES.topic, LINKS_TOPIC)
+    agents_keep_pages = True
 
     policy: str = ""
 
     @override
-    def rows(self, reader: Reader) -> Generator[AclRole, None, int]:
-        for stored in ROLES.scan(reader):
-            role = _with_current_links(reader, stored)
-            if fold(self.policy) in ("", *(link.id for link in role.policies)):
-                yield role
+    def source(self) -> Source[AclRole]:
+        return Converted.of(ROLES, AclRole, _each_with_current_links)
+
+    @override
+    def fits(self) -> Callable[[AclRole], bool] | None:
+        policy = fold(self.policy)
+        return (lambda role: any(it.id == policy for it in role.policies)) if policy else None
+
+    @override
+    def index(self, reader: Reader) -> int:
         return max_index(reader, RULES_INDEX)
+
+
+def _each_with_current_links(reader: Reader, roles: Iterator[AclRole]) -> Iterator[AclRole]:
+    return (_with_current_links(reader, role) for role in roles)
 
 
 def _with_current_links(reader: Reader, role: AclRole) -> AclRole:

@@ -4,8 +4,8 @@ Queries have no clock. They return an expired token until the leader has deleted
 checks `Token.is_expired`.
 """
 
-from collections.abc import Generator, Iterable, Iterator
-from heapq import heappop, heappush
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final, override
 
@@ -46,8 +46,12 @@ from registry.state.acl.tables import (
     token_with_secret,
     with_current_links,
 )
-from registry.state.base import Listing, Refused, Transaction
+from registry.state.base import Refused, Transaction
 from registry.state.level import state_level
+from registry.state.lists.kept import pieces_of
+from registry.state.lists.pages import Pages, encode, page_decoder
+from registry.state.lists.query import PagedList, shared_pages
+from registry.state.lists.sources import Converted
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR, HIDDEN, AclRole, Policy, Token
@@ -385,12 +389,11 @@ class GetOwnToken(AclQuery[Token | None], tag="acl-token-self", frozen=True, kw_
 
 
 class ListTokens(
-    AclQuery[list[Token]], Listing[Token], tag="acl-tokens", frozen=True, kw_only=True
+    AclQuery[list[Token]], PagedList[Token], tag="acl-tokens", frozen=True, kw_only=True
 ):
     """Lists the tokens that have not expired at `at_ms` and match all the filters that are set.
 
-    A caller with acl write sees the secrets, and gets the tokens sorted by secret, as in Consul.
-    Other callers get them sorted by accessor, because an order by secret would leak information.
+    They are in the order of their accessors. Only a caller with acl write sees the secrets.
     """
 
     uses_subject_index = True
@@ -408,42 +411,47 @@ class ListTokens(
         return [_shown(permissions, token) for token in value]
 
     @override
-    def rows(self, reader: Reader) -> Generator[Token, None, int]:
-        yield from ordered_by_secret(self._matching(reader))
-        return acl_index(reader)
+    def reads_all(self, permissions: Permissions) -> bool:
+        return permissions.allows("acl", "", "write")
 
     @override
-    def rows_as(self, permissions: Permissions, reader: Reader) -> Generator[Token, None, int]:
-        if permissions.allows("acl", "", "write"):
-            return (yield from self.rows(reader))
-        yield from (replace(token, secret_id=HIDDEN) for token in self._matching(reader))
-        return acl_index(reader)
+    def fits(self) -> Callable[[Token], bool] | None:
+        policy, role, method = map(fold, (self.policy, self.role, self.auth_method))
+        if not (policy or role or method or self.service):
+            return None
+        return lambda token: (
+            (not policy or any(link.id == policy for link in token.policies))
+            and (not role or any(link.id == role for link in token.roles))
+            and (not method or fold(token.auth_method) == method)
+            and (not self.service or self.service in _service_names(token))
+        )
 
-    def _matching(self, reader: Reader) -> Iterator[Token]:
-        """Yield the tokens to list, with their current links."""
-        stored = (each for each in TOKENS.scan(reader) if not each.is_expired(self.at_ms))
-        tokens = each_with_current_links(reader, stored)
-        if policy := fold(self.policy):
-            tokens = (it for it in tokens if any(link.id == policy for link in it.policies))
-        if role := fold(self.role):
-            tokens = (it for it in tokens if any(link.id == role for link in it.roles))
-        if method := fold(self.auth_method):
-            tokens = (it for it in tokens if fold(it.auth_method) == method)
-        if self.service:
-            tokens = (it for it in tokens if self.service in _service_names(it))
-        return tokens
+    @override
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[Token]]:
+        pieces = pieces_of(reader, Converted.of(TOKENS, Token, each_with_current_links))
+        if (first := first_to_expire(reader)) and first.is_expired(self.at_ms):
+            pieces = _unexpired(shared_pages(reader, page_decoder(Token), ()), pieces, self.at_ms)
+        # Without the time, which differs in each request, the selections can be reused.
+        return acl_index(reader), replace(self, at_ms=0).select(permissions, reader, pieces)
 
 
-def ordered_by_secret(tokens: Iterable[Token]) -> Iterator[Token]:
-    """Yield the tokens, sorted by secret. They wait encoded, in a fraction of their memory.
+def _unexpired(pages: Pages[Token], pieces: Iterator[bytes], at_ms: int) -> Iterator[bytes]:
+    """Yield the pages without expired tokens. A page is filtered again only after an expiry."""
 
-    A heap spreads the work over the rows, whereas `sorted` would cause one long pause.
-    """
-    heap: list[tuple[str, bytes]] = []
-    for token in tokens:
-        heappush(heap, (token.secret_id, TOKENS.encode(token)))
-    while heap:
-        yield TOKENS.decode(heappop(heap)[1])
+    def without_expired(tokens: list[Token]) -> bytes:
+        left = [token for token in tokens if not token.is_expired(at_ms)]
+        return encode(left) if left else b""
+
+    for piece in pieces:
+        times = pages.result(piece, _expiry_times, _expiry_times, lambda it: 40 * len(it))
+        if not (count := bisect_right(times, at_ms)):
+            yield piece
+        elif left := pages.result(piece, (_unexpired, count), without_expired, len):
+            yield left
+
+
+def _expiry_times(tokens: list[Token]) -> list[int]:
+    return sorted(token.expires_ms for token in tokens if token.expires_ms > 0)
 
 
 def _service_names(token: Token) -> list[str]:

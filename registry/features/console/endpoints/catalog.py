@@ -1,6 +1,6 @@
 """`/v1/internal/ui`: nodes and services with their health, for the web UI."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from registry.http import subjects
 from registry.http.api import (
@@ -16,20 +16,23 @@ from registry.http.operations import ErrorResponse
 from registry.http.reads import (
     JsonList,
     ask,
+    list_response,
     matches,
-    matching,
     read_response,
     respond,
     valid_filter,
 )
 from registry.http.requests.params import FILTER, READ
+from registry.http.responses.long_responses import filtered_pages
 from registry.http.schemas.catalog_objects import (
     InstanceObject,
     instance_object,
 )
-from registry.http.schemas.overviews import SUMMARIES, UiNodeObject, encode_summaries, node_object
+from registry.http.schemas.overviews import SUMMARIES, UiNodeObject, node_object, summary_object
+from registry.runtime.background import collected
 from registry.state.catalog.health import AllHealth, NodeHealth
-from registry.state.catalog.summaries import ServiceSummary, SumUpServices, sum_up
+from registry.state.catalog.summaries import Sums, SumUpServices, joined_sums, sum_up
+from registry.state.lists.pages import size_of_objects
 from registry.values.catalog import InstanceHealth
 
 routes = Routes(is_namespaced=True)
@@ -65,17 +68,14 @@ async def services(request: ApiRequest) -> ApiResponse:
     """Summarize the services."""
     request.declare(subjects.of_service(""))
     if not FILTER.is_in(request):
-        all_services = SumUpServices()
-        summed = await ask(request, all_services, takes_pages=True)
-        return read_response(all_services, summed, await encode_summaries(summed, iter))
+        return await respond(request, SumUpServices(), JsonList(summary_object))
     query = AllHealth()
     fits = await valid_filter(request, InstanceObject)
     meta = await ask(request, query, takes_pages=True)
-    if isinstance(meta.value, list):  # only pages are summed up in a thread
-        meta = meta.with_value(await matching(fits, meta.value, instance_object))
-        fits = None
 
-    def sum_up_matching(found: Iterable[InstanceHealth]) -> Iterator[ServiceSummary]:
+    def sum_up_matching(found: Iterable[InstanceHealth]) -> Sums:
         return sum_up(each for each in found if matches(fits, instance_object(each)))
 
-    return read_response(query, meta, await encode_summaries(meta, sum_up_matching))
+    parts = await filtered_pages(meta.value, sum_up, fits, sum_up_matching, size_of_objects)
+    summaries = await collected(joined_sums(parts))
+    return await list_response(query, summary_object, None, meta.with_value(summaries))

@@ -15,7 +15,7 @@ from registry.http.responses.long_responses import set_list
 from registry.runtime.background import Throttle, in_background
 from registry.runtime.wall_clock import now_ms
 from registry.state.base import Query, ReadResult
-from registry.state.pages import Pages
+from registry.state.lists.pages import Pages
 from registry.values.catalog import CRITICAL, fold
 from registry.values.health.capacity import CheckState, ServiceState, Triage, triage
 from registry.values.health.failures import Diagnosis, ExaminedService, group_failures

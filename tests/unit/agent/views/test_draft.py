@@ -7,10 +7,11 @@ import pytest
 
 from registry.agent.views.draft import Draft
 from registry.server.views.history import PIECE_BYTES, STEPS_MAX, History, pieces, size_of
-from registry.server.views.rows import Content, Run, content_of, edits
+from registry.server.views.rows import Content, Run, content_of, edits_between
 from registry.state.base import Query, ReadResult
 from registry.state.catalog.queries import ListServices
 from registry.state.key_listings import KvKeys
+from registry.state.lists.pages import Pages, encode_pages, page_decoder, pages_in
 
 
 async def content(index: int, value: Any) -> Content:
@@ -27,7 +28,10 @@ def random_change(rng: random.Random, rows: list[bytes]) -> list[bytes]:
 
 
 @pytest.mark.parametrize("kind", [KvKeys, ListServices])
-async def test_any_earlier_result_is_brought_up_to_date(kind: type[Query]) -> None:
+async def test_any_earlier_result_is_brought_up_to_date(kind: type[Query], monkeypatch) -> None:
+    monkeypatch.setattr("registry.state.lists.pages.PAGE_BYTES", 400)
+    monkeypatch.setattr("registry.agent.views.draft.USUAL_BYTES", 400)
+    monkeypatch.setattr("registry.agent.views.draft._PAGE_BYTES_MIN", 150)
     rng = random.Random(1)
     rows = list[bytes]()
     known: list[tuple[bytes, Any]] = []
@@ -36,14 +40,29 @@ async def test_any_earlier_result_is_brought_up_to_date(kind: type[Query]) -> No
         rows = random_change(rng, rows)
         value = rows if kind is KvKeys else {row.decode(): ["tag"] for row in rows}
         new = await content(index, value)
-        history.advance(new, list(edits(history.content.rows, new.rows)))
+        history.advance(new, await edits_between(history.content, new))
         known.append((new.version.digest, value))
         assert history.size <= 2 * new.version.size
-        for digest, old in known:
-            draft = Draft(kind, old)
+        for at, (digest, old) in enumerate(known):
+            draft = Draft(kind(), old)
             for piece in pieces(0, history.steps_from(digest)):
                 draft.add(piece)
             assert (draft.value, list(draft.value)) == (value, list(value))
+            if at % 2 and (pages := pages_in(draft.value)):  # continue from a result with pages
+                known[at] = new.version.digest, draft.value
+                assert list(pages.rows()) == value
+
+
+async def test_unchanged_pages_stay_the_same() -> None:
+    rows = [b"%04d" % number * 100 for number in range(1000)]
+    old = await content(1, rows)
+    value = await Pages(page_decoder(bytes), encode_pages(rows), is_shared=True).read_shared()
+    new = await content(2, [*rows[:500], b"new", *rows[500:]])
+    draft = Draft(KvKeys(), value)
+    for piece in pieces(0, [await edits_between(old, new)]):
+        draft.add(piece)
+    assert len(set(value.pages.pieces) - set(draft.value.pages.pieces)) == 1
+    assert list(pages_in(draft.value).rows()) == draft.value == [*rows[:500], b"new", *rows[500:]]
 
 
 async def test_only_the_changed_row_is_sent_and_a_whole_result_comes_in_pieces() -> None:
@@ -51,7 +70,7 @@ async def test_only_the_changed_row_is_sent_and_a_whole_result_comes_in_pieces()
     old = await content(1, rows)
     new = await content(2, [*rows[:100], b"new", *rows[101:]])
     history = History(old)
-    history.advance(new, list(edits(old.rows, new.rows)))
+    history.advance(new, await edits_between(old, new))
     assert history.steps_from(old.version.digest) == [[Run(0, 100), new.rows[100], Run(101, 299)]]
     whole = list(pieces(0, history.steps_from(b"unknown")))
     assert [row for piece in whole for row in piece.edits] == new.rows

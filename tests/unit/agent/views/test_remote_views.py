@@ -55,6 +55,7 @@ from registry.server.views.messages import (
 )
 from registry.server.views.rows import Content
 from registry.state.base import Query, ReadOptions, ReadResult
+from registry.state.catalog.addresses import FindAddress
 from registry.state.catalog.commands import Register
 from registry.state.catalog.health import (
     AllHealth,
@@ -63,13 +64,7 @@ from registry.state.catalog.health import (
     ServiceChecks,
     ServiceHealth,
 )
-from registry.state.catalog.queries import (
-    FindAddress,
-    ListNodes,
-    ListServices,
-    NodeServices,
-    ServiceNodes,
-)
+from registry.state.catalog.queries import ListNodes, ListServices, NodeServices, ServiceNodes
 from registry.state.key_listings import KvKeys, KvList
 from registry.state.kv import KvDelete, KvGet, KvSet
 from registry.state.machine import SCHEMA, encode_query

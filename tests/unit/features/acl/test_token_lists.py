@@ -20,5 +20,5 @@ def test_the_lookups_do_not_grow_with_the_tokens(is_filtered: bool) -> None:
     made = [replica.apply(CreateToken(token=token)) for _ in range(50)]
     reader = Mock(wraps=replica.machine.reader)
     _, listed = ListTokens(policy=policy.id if is_filtered else "").run(reader)
-    assert [it for it in listed if it.policies] == sorted(made, key=lambda it: it.secret_id)
+    assert [it for it in listed if it.policies] == sorted(made, key=lambda it: it.accessor_id)
     assert reader.get.call_count <= 4  # the policy, and three indexes

@@ -1,24 +1,18 @@
-"""The health of services and nodes: flapping, recoveries, availability, and the cache."""
-
-import random
+"""The health of services and nodes: flapping, recoveries, and availability."""
 
 import pytest
 
-from registry.acl.permissions import ALL_PERMISSIONS, NO_PERMISSIONS, Permissions
+from registry.acl.permissions import NO_PERMISSIONS, Permissions
 from registry.acl.rules import parse_rules
-from registry.features.console.health_cache import AGE_MAX_MS, NodeHealthCache, ServiceHealthCache
 from registry.features.console.state.health import NodeStates, ServiceStates
-from registry.raft.messages import Entry, EntryKind
 from registry.state.catalog.commands import Deregister, Register
 from registry.state.catalog.history import FLAPPING_CHANGES_MIN as CHANGES_MIN
 from registry.state.catalog.history import FLAPPING_WINDOW_MS as WINDOW_MS
 from registry.state.catalog.history import HOUR_MS
-from registry.state.machine import encode_command
 from registry.state.txn import CheckOperation, KvOperation, Txn
 from registry.values.catalog import Check, Service
 from registry.values.text.times import time_of
 from support.agents.state import Replica, RowCounter, newest_replica
-from support.inputs.random_commands import RandomCommands
 
 MINUTE = 60_000
 
@@ -142,39 +136,6 @@ def test_a_service_that_is_all_in_maintenance_is_not_available() -> None:
     replica.apply(Register(node="a", address="10.0.0.1", checks=(planned,)))
     (web,) = replica.ask(ServiceStates(now_ms=replica.now_ms + HOUR_MS))
     assert (web.status, web.healthy, web.availability) == ("critical", 0, 0)
-
-
-async def test_the_caches_follow_every_change() -> None:
-    replica = newest_replica()
-    machine = replica.machine
-    now_ms = replica.now_ms + HOUR_MS
-    asked = [
-        (ServiceHealthCache(machine, lambda: now_ms), ServiceStates(now_ms=now_ms)),
-        (NodeHealthCache(machine, lambda: now_ms), NodeStates(now_ms=now_ms)),
-    ]
-    made = RandomCommands(random.Random(5), replica.now_ms)
-    seen = set()
-    for index in range(11, 500):
-        machine.apply([Entry(index, 1, EntryKind.COMMAND, encode_command(made.draw(index)))])
-        for cache, query in asked if index % 3 == 0 else ():
-            result_index, pages = await cache.find(query, ALL_PERMISSIONS)
-            expected = query.run(machine.reader)
-            assert (result_index, list(pages.rows())) == expected
-            seen.add(str(expected[1]))
-    assert len(seen) > 20
-
-
-async def test_a_cached_row_is_judged_again_after_a_minute() -> None:
-    replica = newest_replica()
-    report(replica, "a", "critical")
-    cache = ServiceHealthCache(replica.machine, lambda: replica.now_ms)
-    seconds = []
-    for later_ms in 0, AGE_MAX_MS - 1, 1:
-        replica.now_ms += later_ms
-        query = ServiceStates(now_ms=replica.now_ms + len(seconds) * HOUR_MS)  # wrong clocks
-        _, pages = await cache.find(query, ALL_PERMISSIONS)
-        seconds += [each.cause.downtime_s for each in pages.rows()]
-    assert seconds == [0, 0, 60]
 
 
 def test_a_token_pays_only_for_the_checks_that_it_may_read() -> None:

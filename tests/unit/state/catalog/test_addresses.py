@@ -1,7 +1,7 @@
 """Finds the owners of an IP address."""
 
+from registry.state.catalog.addresses import AddressOwners, FindAddress
 from registry.state.catalog.commands import Register
-from registry.state.catalog.queries import AddressOwners, FindAddress
 from registry.values.catalog import Service
 from support.agents.state import Replica
 

@@ -22,7 +22,6 @@ from registry.state.catalog.queries import (
     ListServices,
     NodeServices,
     ServiceNodes,
-    tagged_instances,
 )
 from registry.state.catalog.records import get_check, get_node, get_service
 from registry.state.sessions import SessionCreate, SessionInfo
@@ -718,11 +717,3 @@ def test_another_service_raises_the_index_only_of_a_hidden_service(replica: Repl
     for level, index in (("read", own_index), ("deny", replica.index)):
         permissions = Permissions([AclRule("service", "web", False, level)])
         assert AllHealth(names=("web",)).run_as(permissions, replica.machine.reader)[0] == index
-
-
-def test_the_tags_of_one_service_are_read_without_the_other_services(replica: Replica) -> None:
-    """The cached list of services reads them after each change of that service."""
-    replica.apply_all([node("n1", service=Service(name=name)) for name in ("web", "db")])
-    reader = replica.machine.reader
-    assert [each.name for each in tagged_instances(reader, "Web")] == ["web"]
-    assert [each.name for each in tagged_instances(reader)] == ["db", "web"]

@@ -116,10 +116,8 @@ def test_hidden_instances_count_for_the_share(story: str, count: int) -> None:
     reader = after(story).machine.reader
     permissions = Permissions(parse_rules(rules(node="=a:read", service="web:read")))
     query = ServiceHealth(name="web", passing_only=True)
-    cached = (row for _, row in query.named_rows(reader, b"", None))
     for _, rows in (
         query.run_as(permissions, reader),
-        query.select(permissions, reader, cached),
         AllHealth(passing_only=True).run_as(permissions, reader),
     ):
         assert [row.node.node for row in rows] == ["a"] * count
