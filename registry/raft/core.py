@@ -802,7 +802,7 @@ class RaftCore:
             return None
         progress = self._leader.peers.get(reply.sender)
         if progress is not None:
-            progress.heard_at = self._replica.now
+            progress.hear(self._replica.now)
         return progress
 
     def _on_append_reply(self, reply: AppendReply) -> None:

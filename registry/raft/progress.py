@@ -78,6 +78,7 @@ class ProgressView(msgspec.Struct, frozen=True):
     is_departing: bool
     condition: EngineCondition = EngineCondition()
     is_blank: bool = False
+    has_replied: bool = False
 
 
 @dataclass(slots=True)
@@ -97,6 +98,7 @@ class Progress:
     commit_sent: int = 0  # highest commit index sent to the peer
     last_index: int = 0  # the last index that the peer has reported; only a hint
     is_blank: bool = False  # whether the peer's last reply reported an empty log
+    has_replied: bool = False  # whether `heard_at` is the time of a reply
     since_round: int = 0  # ignore replies to earlier rounds: the peer may have restarted since
     departs_at: int = 0  # tick at which a removed peer is dropped; 0 = not removed
     # The engine problems that the peer last reported.
@@ -108,6 +110,10 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             return self.inflight.is_full
         return self.state is ProgressState.SNAPSHOT or self.is_probe_sent
+
+    def hear(self, now: int) -> None:
+        self.heard_at = now
+        self.has_replied = True
 
     def become_probe(self) -> None:
         """Go back to probing, from the last entry that the peer confirmed (R-27)."""
@@ -199,6 +205,7 @@ class Progress:
             next=self.next,
             last_index=self.last_index,
             is_blank=self.is_blank,
+            has_replied=self.has_replied,
             inflight=len(self.inflight),
             ticks_since_heard=now - self.heard_at,
             is_voter=is_voter,

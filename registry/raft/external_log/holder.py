@@ -242,7 +242,7 @@ class LeaseHolder:
         """Record a follower's progress, and send it the entries or snapshot that it needs."""
         log = self._replica.log
         if (progress := self.peers.get(reply.sender)) is not None:
-            progress.heard_at = self._replica.now
+            progress.hear(self._replica.now)
             progress.match = min(reply.last_index, log.last_index)
             progress.condition = reply.condition
             progress.is_blank = not reply.last_index

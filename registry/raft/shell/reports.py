@@ -56,6 +56,9 @@ class FollowerView(msgspec.Struct, frozen=True):
     condition: EngineCondition = EngineCondition()
     #: Whether the peer's log is empty, or ends before the first entry that the leader still has.
     lacks_state: bool = False
+    #: Whether the peer has ever replied to this leader. If not, `silence_ms` counts from the
+    #: election, and may be far too short.
+    has_replied: bool = False
 
     @property
     def waits_for_state(self) -> bool:
@@ -195,6 +198,7 @@ def follower_views(core: RaftCore, log: DiskLog, tick_ms: float) -> dict[str, Fo
             is_voter=progress.is_voter,
             condition=progress.condition,
             lacks_state=progress.is_blank or progress.state is ProgressState.SNAPSHOT,
+            has_replied=progress.has_replied,
         )
         for peer, progress in core.progress.items()
         if not progress.is_departing

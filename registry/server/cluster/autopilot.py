@@ -398,8 +398,6 @@ class Autopilot:
         follower = inputs.followers.get(server.id, FollowerView(0, 0, -1, False))
         is_late = health_error(inputs, server.id) in (_SILENT, _BEHIND)
         delay_s = max(self.monotonic() - since.at_s, follower.silence_ms / 1000)
-        # The silence of any other server counts from the election, and may be far too short.
-        has_answered = follower.match > 0 or follower.waits_for_state
         return ServerHealth(
             id=server.id,
             name=member.name if member else "",
@@ -407,7 +405,7 @@ class Autopilot:
             serf_status=(member.status if member else MemberStatus.NONE).name.lower(),
             version=member.build if member else "",
             leader=is_leader,
-            last_contact_ms=0 if is_leader else follower.silence_ms if has_answered else -1,
+            last_contact_ms=0 if is_leader else follower.silence_ms if follower.has_replied else -1,
             last_term=inputs.last_term if is_leader else follower.match_term,
             last_index=inputs.last_index if is_leader else follower.match,
             healthy=since.healthy,

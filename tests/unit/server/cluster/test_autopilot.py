@@ -32,7 +32,7 @@ from support.timing.waiting import until
 ALIVE = MemberStatus.ALIVE
 LEFT = MemberStatus.LEFT
 FAILED = MemberStatus.FAILED
-WELL = FollowerView(match=1000, match_term=4, silence_ms=0, is_voter=True)
+WELL = FollowerView(match=1000, match_term=4, silence_ms=0, is_voter=True, has_replied=True)
 SECOND_NS = 1_000_000_000
 
 
@@ -215,6 +215,12 @@ class TestHealth:
         assert found == [(True, False), (False, True), (False, False)]
         await some.spend(4)
         assert not any(each.is_briefly_late for each in some.autopilot.report().servers)
+
+    @pytest.mark.parametrize(("has_replied", "contact_ms"), [(True, 7000), (False, -1)])
+    def test_the_last_contact_outlasts_the_connection(self, has_replied, contact_ms) -> None:
+        some = fake_cluster("ab")
+        some.followers_seen["b"] = seen(match=0, silence_ms=7000, has_replied=has_replied)
+        assert some.autopilot.report().servers[1].last_contact_ms == contact_ms
 
     def test_the_report_of_a_server_without_contact(self) -> None:
         some = fake_cluster("ab")
