@@ -41,6 +41,7 @@ from registry.http.operations import (
 )
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import (
+    CAS,
     CONSISTENCY,
     DATACENTER,
     REASON,
@@ -102,6 +103,7 @@ _PARTIAL: Final = QueryFlag(
     "partial", "Leave the keys that cannot be restored as they are.", is_strict=True
 )
 _ONE_KEY: Final = ErrorResponse(400, "at and raw need one key: leave out recurse")
+_ONE_INDEX: Final = ErrorResponse(400, "cas needs one key: leave out recurse")
 _ABSENT: Final = ErrorResponse(404, 'key "…" did not exist then')
 _ERASED: Final = ErrorResponse(404, 'that value of "…" is erased')
 #: Errors from the servers, for example for a point in time that is older than all versions.
@@ -209,7 +211,7 @@ async def purge(request: ApiRequest) -> PurgeObject:
 
 @routes.put(
     "/v1/history-rollback/",
-    *(_KEY, _RECURSE, DATACENTER, _TARGET, REASON, _DRY_RUN, _PARTIAL),
+    *(_KEY, _RECURSE, DATACENTER, _TARGET, REASON, _DRY_RUN, _PARTIAL, CAS, _ONE_INDEX),
     *(_NO_KEY, rollback.LOST, rollback.TOO_MANY, rollback.OVERTAKEN, *_REFUSALS),
 )
 async def roll_back(request: ApiRequest) -> KeyRollbackObject:
@@ -220,6 +222,8 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     """
     keys = _keys(request)
     to = _TARGET.of(request) or PRESENT
+    if (cas := CAS.of(request)) is not None and keys["is_prefix"]:
+        raise _ONE_INDEX.error()
     permissions = await request.caller.permissions()
     # Write on a tree implies read, so ACLs hide no key from the plan.
     permissions.validate("key", keys["key"], "write-tree" if keys["is_prefix"] else "write")
@@ -228,6 +232,9 @@ async def roll_back(request: ApiRequest) -> KeyRollbackObject:
     query = CompareVersions(**keys, before=to)
     is_dry_run = _DRY_RUN.of(request)
     plan = await rollback.make_plan(request, query, is_partial=_PARTIAL.of(request))
+    # The write names the indexes of the plan, so no change can come in after this comparison.
+    if cas is not None and any(change.current_index != cas for change in plan.changes):
+        raise rollback.OVERTAKEN.error(f"its last change does not have the index {cas}")
     await rollback.write_plan(request, plan, replace(origin, is_dry_run=is_dry_run))
     return KeyRollbackObject(
         operations=list(map(_step_object, plan.changes)),

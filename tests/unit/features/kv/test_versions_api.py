@@ -78,6 +78,19 @@ async def test_versions_are_filtered_by_rights(agent: Guarded) -> None:
     assert (other["Reason"], other["Value"]) == ("first", b64encode(b"1").decode())
 
 
+async def test_a_rollback_with_cas_replaces_only_the_named_version(agent: Guarded) -> None:
+    first, seen, theirs = [await put(agent, "port", value) for value in (1, 2, 3)]
+    back = f"PUT /v1/history-rollback/config/port?to={first}&cas="
+    assert [await agent.status(f"{back}{cas}") for cas in (seen, 0)] == [409, 409]
+    assert await agent.status(f"{back}{theirs}&recurse") == 400
+    assert await raw(agent, "port") == "3"
+    await agent.ok(f"{back}{theirs}")
+    assert await raw(agent, "port") == "1"
+    await agent.ok("DELETE /v1/kv/config/port")
+    await agent.ok(f"{back}0")
+    assert await raw(agent, "port") == "1"
+
+
 async def test_a_purge_erases_old_values(agent: Guarded) -> None:
     before = await put(agent, "s/password", 1111)
     await put(agent, "s/password", 2222)
