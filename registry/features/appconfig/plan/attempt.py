@@ -20,6 +20,7 @@ from registry.features.appconfig.rollout.last_rollback import canaries_in, last_
 from registry.features.appconfig.store.apply_release import Rejection
 from registry.features.appconfig.tables.permissions import (
     claim_prefix,
+    may_approve,
     may_read_folder,
     signature_of,
     validate_reader,
@@ -117,10 +118,11 @@ class Attempt:
         revisions = draft.old, draft.base, draft.new or draft.old
         return may_read_revisions(self.permissions, draft.current, revisions, reader)
 
-    def validate_rollback_right(self, app: str) -> None:
+    def validate_rollback_right(self, app: str, *, admits_approver: bool = False) -> None:
         """Raise unless the token may roll this application back, and name it in the plan."""
         validate_name(app)
-        if not (self.is_dry_run and may_read_folder(self.permissions, app)):
+        is_approver = admits_approver and may_approve(self.permissions, app)
+        if not (is_approver or (self.is_dry_run and may_read_folder(self.permissions, app))):
             validate_rollback(self.permissions, app)
         self.plan.claims = [app]
 

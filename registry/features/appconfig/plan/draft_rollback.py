@@ -45,10 +45,10 @@ async def draft_rollback(attempt: Attempt) -> None:
     """Draft a rollback. Raises `Conflict` if the release that it names is not the one to undo.
 
     It keeps the current approval policy, and also the current secrets, since the old secrets may
-    have been revoked.
+    have been revoked. An approver may plan any rollback, but carry out only a rejection.
     """
     proposal = attempt.proposal
-    attempt.validate_rollback_right(proposal.rollback)
+    attempt.validate_rollback_right(proposal.rollback, admits_approver=True)
     draft = await attempt.read(attempt.load, proposal.rollback)
     attempt.plan.undoes = undone = _undone_release(attempt, draft)
     if draft.waiting and undone == proposal.rollback_to == draft.current.number:
@@ -59,6 +59,7 @@ async def draft_rollback(attempt: Attempt) -> None:
     if is_rejection and not draft.ends_waiting:
         draft.rejected = [each for each in draft.waiting if each.number == undone]
         return
+    attempt.validate_rollback_right(proposal.rollback, admits_approver=attempt.is_dry_run)
     draft.ends_pending = draft.pending is not None
     unfinished = draft.unfinished_edits if draft.ends_waiting else _begun_edits(draft)
     plain = {target for each in unfinished for target in each.plain}

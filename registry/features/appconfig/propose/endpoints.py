@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from registry.acl.permissions import Permissions
 from registry.api_objects.commits import COMMIT_PATTERN, CommitObject
 from registry.api_objects.release_plans import (
     ManifestObject,
@@ -71,7 +72,7 @@ from registry.features.appconfig.store.release_queries import (
     Summary,
 )
 from registry.features.appconfig.store.retention import PurgeRelease
-from registry.features.appconfig.tables.permissions import validate_any
+from registry.features.appconfig.tables.permissions import validate_any, validate_proposer
 from registry.http.api import ApiRequest, ReadResponse, Routes, index_headers
 from registry.http.operations import UINT64, Parameter, argument
 from registry.http.reads import ask, read_response
@@ -120,10 +121,12 @@ async def _listed[Row, T](
 # Making a release
 
 
-async def _body[T](request: ApiRequest, kind: type[T]) -> T:
+async def _body[T](
+    request: ApiRequest, kind: type[T], validate: Callable[[Permissions], None]
+) -> T:
     # The servers check permissions. This early check only keeps an unauthorized client from making
     # the agent compress megabytes.
-    validate_any(await request.caller.permissions())
+    validate(await request.caller.permissions())
     raw = await request.body(2 * BYTES_MAX)
     return await in_background(lambda _: _decoded(raw, kind))
 
@@ -138,7 +141,7 @@ def _decoded[T](body: bytes, kind: type[T]) -> T:
 
 
 async def _command(request: ApiRequest) -> ApplyRelease:
-    body = await _body(request, ReleaseBody)
+    body = await _body(request, ReleaseBody, validate_proposer)
     return ApplyRelease(
         proposal=await in_background(lambda _: body.proposal()),
         message=body.message,
@@ -187,7 +190,7 @@ async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
 
     Files need write on all that their repository claims. With `Only`, and for overrides, write on
     all of `config/APP/` is enough. `Rollback` and `Resume` need only write on
-    `config/APP/rollback`.
+    `config/APP/rollback`. To reject a waiting release, write on `approvals/APP` is enough too.
 
     Each application is validated separately, so the status is 200 even if some are `Stopped`. It is
     409 if `Base` is not that of a current plan, or if another repository has one of the
@@ -205,7 +208,7 @@ async def apply(request: ApiRequest) -> ReleaseOutcomeObject:
 @routes.put("/v1/release/init", json_body(InitBody), INVALID)
 async def init(request: ApiRequest) -> ManifestObject:
     """Propose a `registry.yaml` for a directory. It needs read on some part of `config/`."""
-    body = await _body(request, InitBody)
+    body = await _body(request, InitBody, validate_any)
     upload = await in_background(lambda _: body.upload())
     found = await in_sandbox(request.tenant, proposed_manifest, upload, body.framework)
     return ManifestObject(*found)

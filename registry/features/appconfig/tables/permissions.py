@@ -4,7 +4,7 @@ config/APP/default/           read: what applies to all profiles
 config/APP/profile/PROFILE/   read: what applies to one profile
 all of config/APP/            read: plans and stored files. Write: releases and overrides
 config/APP/rollback           write: go back, pause and resume
-approvals/APP                 write: approve the release of another person
+approvals/APP                 write: approve the release of another person, or reject it
 """
 
 from collections.abc import Iterable
@@ -23,6 +23,7 @@ from registry.storage.store import Reader
 from registry.values.acl import ANONYMOUS_ACCESSOR
 
 ROOT: Final = b"config/"
+_APPROVALS: Final = "approvals/"
 _NAME_MAX: Final = 64
 
 
@@ -92,6 +93,12 @@ def validate_any(permissions: Permissions) -> None:
         permissions.validate("key", ROOT, "read")
 
 
+def validate_proposer(permissions: Permissions) -> None:
+    """Like `validate_any`, but an approver passes too: a rejection is proposed as a rollback."""
+    if permissions.hides_all("key", _APPROVALS.encode()):
+        validate_any(permissions)
+
+
 def may_list(permissions: Permissions, app: str) -> bool:
     """Whether the token may see an application's releases.
 
@@ -158,4 +165,4 @@ def _rollback_key(app: str) -> str:
 
 
 def _approval_key(app: str) -> str:
-    return f"approvals/{app}"
+    return _APPROVALS + app

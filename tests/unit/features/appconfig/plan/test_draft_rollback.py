@@ -58,6 +58,19 @@ async def test_a_rejection_leaves_the_other_releases(vault, release, rejected, o
     assert "Approved by:" in (await release("show", str(other))).text
 
 
+async def test_an_approver_may_reject_but_not_roll_back(vault, release):
+    approver = await prepare(vault)
+    stranger = await vault.token(key="=approvals/shop:write")
+    assert await vault.status(APPLY, stranger, rollback(Release=3)) == 403
+    for body in rollback(Release=2), rollback(To=1), rollback(To=2), setting("a", "2"):
+        assert await vault.status(APPLY, approver, body) == 403
+    assert await vault.status(APPLY, approver, {"Resume": "web"}) == 403
+    assert "666" not in (await vault.send(PLAN, approver, rollback(Release=2))).text
+    done = await release("rollback", "web", "-release=4", f"-token={approver}")
+    assert (done.status, "was rejected" in done.text) == (0, True), done.text
+    assert (await waiting(vault), await read(vault, "web", "dev")) == ([3], {"a": 666})
+
+
 @pytest.mark.parametrize("flag", ["-release=2", "-release=current", "-to=1"])
 async def test_the_served_release_is_undone_beside_waiting_releases(vault, release, flag):
     approver = await prepare(vault)
