@@ -1,6 +1,7 @@
 """The pages of applications: configurations, releases, rollbacks and rollouts."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -246,7 +247,7 @@ def test_an_approver_is_told_and_sees_who_asks_for_what(
     expect(dialog).to_contain_text("Loading failed")
     expect(dialog.get_by_role("button", name="Approve")).to_be_hidden()
     page.keyboard.press("Escape")
-    expect(main.get_by_role("button", name="Reject")).to_be_disabled()
+    expect(main.get_by_role("button", name="Reject")).to_be_enabled()
     inspect("waiting")
     press(main, "Review")
     expect(dialog).to_contain_text("Requested by deploy pipeline")
@@ -331,7 +332,7 @@ def test_after_a_lost_answer_the_page_looks_what_has_happened(page, admin, arriv
 
     page.route("**/v1/release/apply*", lose)
     press(page.get_by_role("dialog"), "Release")
-    text = "the servers have made the change" if arrives else "do not have this release"
+    text = "the servers have made the change" if arrives else "do not have this change"
     expect(page.get_by_text(text)).to_be_visible()
     assert admin.get(f"/v1/appconfig/{app}").json().get("phone") == ("1.10" if arrives else None)
 
@@ -371,3 +372,90 @@ def test_an_edited_value_keeps_its_line_ends(page, admin, app, text):
     press(page.get_by_role("dialog"), "Release")
     expect(main.get_by_role("link", name="Drift: 1 override")).to_be_visible()
     assert admin.get(f"/v1/appconfig/{app}").json() == {"banner": text.replace("b", "edited")}
+
+
+@pytest.mark.parametrize("is_secret", [False, True], ids=["value", "secret"])
+def test_a_release_of_somebody_else_is_not_taken_for_the_lost_one(page, admin, agent, is_secret):
+    app = f"twins{is_secret:d}"
+    release(admin, app, "First release", 10)
+    main = open_as(page, f"applications/{app}")
+    press(main, "Add a value")
+    main.get_by_label("Name", exact=True).fill("key")
+    main.get_by_label("Value", exact=True).fill("mine")
+    main.get_by_label("Secret").set_checked(is_secret)
+    press(main, "Review the change")
+
+    def lose(route):
+        theirs = {"Application": app, "Name": "key", "Value": "theirs", "Secret": is_secret}
+        apply(client_of(agent), Set=[theirs], Message=route.request.post_data_json["Message"])
+        route.fulfill(status=504)
+
+    page.route("**/v1/release/apply*", lose)
+    with page.expect_response("**/v1/release/plan*" if is_secret else "**/v1/release/diff/*"):
+        expect(dialog := page.get_by_role("dialog")).to_contain_text("key")
+        press(dialog, "Release")
+    expect(dialog).to_contain_text("may have been made" if is_secret else "do not have this change")
+    assert admin.get(f"/v1/appconfig/{app}").json()["key"] == "theirs"
+
+
+def test_a_failure_is_shown_beside_a_waiting_release(page, admin, agent, inspect):
+    release(admin, "mail", "First release", 5)
+    policy = "rollout: {approval: [eu]}"
+    files = {"registry.yaml": policy, "mail/prod.yaml": "a: 1", "mail/eu.yaml": "a: 1"}
+    served = apply(admin, Repository="mail", Files=files, Message="Ask for approval")
+    client_of(agent).put(f"/v1/release/approve/{served}")
+    start_instances(admin, "mail", 2, served)
+    change = {"Application": "mail", "Name": "a", "Value": "2"}
+    waiting = apply(admin, Set=[change | {"Profile": "eu"}], Message="For Europe")
+    main = open_as(page, "applications/mail")
+    failing = apply(admin, Set=[change | {"Profile": "prod"}], Message="For production")
+    card = main.get_by_role("region", name="Rollout", exact=True)
+    canary = row(card, "has not reported it yet").get_by_role("link").inner_text()
+    expect(main.get_by_role("button", name="Reject")).to_have_count(1)
+    report(admin, "mail", canary, served, Error="ValueError", Rejected=failing)
+
+    expect(main).to_contain_text(f"Release {failing} failed and was rolled back")
+    expect(main.get_by_role("heading", name=f"Release {waiting}", exact=True)).to_be_visible()
+    inspect("failed-and-waiting")
+    press(main, "Reject")
+    press(page.get_by_role("dialog"), "Reject")
+    expect(main).to_contain_text(f"Release {waiting} was rejected")
+    expect(main).to_contain_text(f"Release {failing} failed and was rolled back")
+    apply(admin, Set=[change | {"Profile": "prod", "Value": "3"}], Message="Fix", Now=True)
+    expect(main).not_to_contain_text("failed and was rolled back")
+
+
+def test_the_served_release_is_rolled_back_beside_a_waiting_release(page, admin):
+    for pool in 1, 2:
+        release(admin, "ferry", "Resize the pool", pool)
+    release(admin, "ferry", "Ask for approval", 3, "rollout: {approval: true}")
+    main = open_as(page, "applications/ferry")
+    expect(main.get_by_role("button", name="Reject")).to_be_visible()
+    press(main, "Roll back")
+    press(page.get_by_role("dialog"), "Roll back")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert pool_of(admin, "ferry") == 1
+
+
+def test_a_values_form_follows_a_change_until_it_is_touched_and_then_warns(page, admin, inspect):
+    def set_methods(*methods):
+        change = {"Application": "till", "Name": "features.methods", "Value": json.dumps(methods)}
+        apply(admin, Set=[change | {"Type": "json"}], Message="Change the methods")
+
+    release(admin, "till", "First release", 10)
+    main = open_as(page, "applications/till")
+    main.get_by_role("button", name="features.methods").click()
+    field = main.get_by_label("Value", exact=True)
+    expect(field).to_have_value(re.compile("invoice"))
+    set_methods("card", "invoice", "cash")
+    expect(field).to_have_value(re.compile("cash"))
+    expect(main).not_to_contain_text("Somebody has changed")
+
+    field.fill('["card"]')
+    set_methods("card", "voucher")
+    expect(main).to_contain_text("Somebody has changed this value")
+    expect(field).to_have_value('["card"]')
+    inspect("value-changed")
+    press(main, "Discard")
+    expect(field).to_have_value(re.compile("voucher"))
+    expect(main).not_to_contain_text("Somebody has changed")

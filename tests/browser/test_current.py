@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from browser.access.users import MASTER, client_of, create_token, open_as, press, visit
 from browser.test_applications import apply, release, report, start_instances
-from browser.test_pages import PAGES
+from browser.test_pages import PAGES, WIDE, inspect_page
 from registry.client import ApiError
 from registry.client_rules.locks import SEMAPHORE_FLAGS
 from registry.testing.agent_cluster import AgentCluster
@@ -33,6 +33,15 @@ def registry_check_types():
     return [CheckType(key="faulty", type_name="faulty", settings=str, create=lambda *_: Runner())]
 """
 
+WAITING_PLUGIN = """
+import msgspec
+from registry.hooks import hookimpl
+
+@hookimpl
+def registry_settings():
+    return msgspec.defstruct("Settings", [("url", str)])
+"""
+
 
 @pytest.fixture
 def problems(problems):
@@ -45,6 +54,7 @@ def problems(problems):
 def empty(tmp_path):
     (tmp_path / "plugins").mkdir()
     (tmp_path / "plugins" / "faulty.py").write_text(PLUGIN)
+    (tmp_path / "plugins" / "alerts.py").write_text(WAITING_PLUGIN)
     arguments = "-dev", "-ui", "-enable-script-checks", f"-plugin-dir={tmp_path / 'plugins'}"
     with AgentProcess(tmp_path, arguments=arguments) as agent:
         yield agent
@@ -92,15 +102,13 @@ def test_every_page_goes_offline_with_its_agent_and_returns(open_window, guarded
 
 @pytest.mark.slow
 def test_a_write_to_a_frozen_agent_ends_and_its_dialog_can_be_closed(open_window, empty):
-    for instance in "ab":
-        register(empty.client, "web", ID=instance)
     page = open_window(empty)
-    page.goto("services/web")
+    page.goto("events")
     dialog = page.get_by_role("dialog")
-    press(page, "Weight")
-    dialog.get_by_label("Weight").fill("3")
+    press(page, "Fire an event")
+    dialog.get_by_label("Name", exact=True).fill("deploy")
     with frozen(empty):
-        press(dialog, "Save")
+        press(dialog, "Fire")
         press(dialog, "Close")
         expect(dialog).to_be_hidden()
         expect(page.get_by_text("The change may have been made")).to_be_visible(timeout=OFFLINE_MS)
@@ -147,6 +155,66 @@ def test_pages_follow_a_change_of_leader_during_a_rollout(open_window, tmp_path,
         assert client.get("/v1/release/status/web").json()["Release"] == number
         for page in overview, servers, application:
             page.close()
+
+
+@pytest.mark.slow
+def test_a_dead_follower_has_its_last_contact_and_stale_rows_look_stale(
+    open_window, tmp_path, take_picture
+):
+    with AgentCluster(tmp_path, arguments=("-ui",)) as cluster:
+        leader = cluster.leader()
+        first, second = cluster.followers()
+        overview, servers = open_window(leader), open_window(leader, viewport=WIDE)
+        overview.goto("overview")
+        servers.goto("cluster")
+        table = servers.get_by_role("table")
+        expect(table.get_by_text("Healthy")).to_have_count(3)
+
+        first.kill()
+        expect(overview.get_by_role("main")).to_contain_text("Last contact", timeout=OFFLINE_MS)
+        expect(table.get_by_role("row").filter(has_text=first.name)).to_contain_text(
+            re.compile(r"Out of contact.*\d s")
+        )
+        state = leader.client.get("/v1/operator/autopilot/state").json()["Servers"].values()
+        [contact] = [each["LastContact"] for each in state if each["Name"] == first.name]
+        assert re.fullmatch(r"[1-9][\d.]*s", contact)
+
+        second.kill()
+        expect(servers.get_by_role("main")).to_contain_text("has no leader", timeout=OFFLINE_MS)
+        expect(table.get_by_text("Unknown")).to_have_count(3)
+        expect(table).to_contain_text("Last known leader")
+        inspect_page(servers, "cluster-stale", take_picture)
+        for page in overview, servers:
+            page.close()
+
+
+def test_plugins_that_wait_for_settings_come_last(open_window, empty):
+    page = open_window(empty)
+    page.goto("plugins")
+    states = page.get_by_role("article").locator(".state")
+    expect(states.first).to_have_text("Working")
+    expect(states.last).to_have_text("Waits for settings")
+
+
+def test_an_error_of_the_release_directory_is_on_the_applications_page(
+    open_window, tmp_path, take_picture
+):
+    file = tmp_path / "config" / "web" / "default.yaml"
+    file.parent.mkdir(parents=True)
+    file.write_text("pool: 1")
+    arguments = "-dev", "-ui", f"-release-dir={tmp_path / 'config'}"
+    with AgentProcess(tmp_path, arguments=arguments) as agent:
+        page = open_window(agent, viewport=WIDE)
+        page.goto("applications/web")
+        main = page.get_by_role("main")
+        expect(main).to_contain_text("pool")
+        file.write_text("pool: [")
+        expect(main).to_contain_text(re.compile("is not served: .*web/default.yaml"))
+        inspect_page(page, "directory-error", take_picture)
+        file.write_text("size: 2")
+        expect(main).not_to_contain_text("is not served")
+        assert agent.client.get("/v1/appconfig/web").json() == {"size": 2}
+        page.close()
 
 
 def test_the_overview_follows_a_service_without_a_check(open_window, empty):

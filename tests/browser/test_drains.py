@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from browser.test_pages import PHONE, WIDE, assert_accessible
+from browser.test_pages import PHONE, WIDE, assert_accessible, inspect_page
 from registry.testing.agent_thread import AgentThread, agent_thread
 from support.agents.services import register
 
@@ -138,3 +138,44 @@ def test_the_overview_warns_of_what_only_seems_healthy(
     press(listed(page), "Drain")
     confirm(page, "Drain")
     expect(listed(page)).not_to_contain_text("eureka:DOWN")
+
+
+def test_the_weight_that_counts_is_shown_and_changed(page: Page, site: AgentThread) -> None:
+    instance = {"Service": "web", "ServiceID": "web-a"}
+    site.client.put("/v1/weights", json_body=instance | {"Node": "node-a", "Weight": 5})
+    site.client.put("/v1/weights", json_body={"Service": "web", "Weight": 3})
+    site.client.put(PATH, json_body=instance)
+    for name, weight in ("a", "5"), ("b", "3"):
+        page.goto(f"services/web?open=node-{name}/web-{name}")
+        expect(listed(page)).to_contain_text("Drained")
+        press(page.locator(".details"), "Weight")
+        expect(page.get_by_role("spinbutton")).to_have_value(weight)
+        page.get_by_role("spinbutton").fill("9")
+        confirm(page, "Save")
+        expect(page.get_by_role("dialog")).to_be_hidden()
+    found = site.client.get("/v1/catalog/service/web").json()
+    assert [each["ServiceWeights"]["Passing"] for each in found] == [9, 9]
+
+
+@pytest.mark.parametrize(
+    ("target", "text"),
+    [
+        ({"Node": "node-a"}, "Drained"),
+        ({"Zone": "a"}, "Drained"),
+        ({"Service": "web", "ServiceID": "web-a"}, "1 drained"),
+    ],
+    ids=["node", "zone", "instance"],
+)
+def test_the_list_of_nodes_shows_a_drain(page, site, take_picture, target, text):
+    page.goto("nodes")
+    rows = page.get_by_role("list", name="Nodes").get_by_role("listitem")
+    expect(rows).to_have_count(3)
+    site.client.put(PATH, json_body=target)
+    expect(rows.filter(has_text="node-a")).to_contain_text(text)
+    inspect_page(page, f"nodes-drained-{len(target)}", take_picture)
+    press(page, "Drained 1")
+    expect(rows).to_have_text([re.compile("node-a")])
+    site.client.delete(
+        PATH, {name.lower().replace("eid", "e-id"): it for name, it in target.items()}
+    )
+    expect(rows).to_have_count(0)

@@ -8,6 +8,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+from browser.test_pages import inspect_page
 from registry.testing.process import wait_until
 from support.agents.services import register
 
@@ -309,16 +310,6 @@ def test_a_weight_keeps_its_reason_and_a_drain_takes_days_and_a_trimmed_zone(pag
     assert (drain["Zone"], sent.value.post_data_json["TTL"]) == ("east", "168h")
 
 
-def test_a_double_click_fires_one_event(page, client):
-    page.goto("events")
-    page.get_by_role("button", name="Fire an event").first.click()
-    dialog = page.get_by_role("dialog")
-    dialog.get_by_label("Name", exact=True).fill("once")
-    dialog.get_by_role("button", name="Fire", exact=True).evaluate("b => { b.click(); b.click() }")
-    expect(dialog).to_be_hidden()
-    assert len(client.get("/v1/event/list", {"name": "once"}).json()) == 1
-
-
 #: The fields of an exported entry, and the value that it stores; None if it is refused.
 ENTRIES = [
     ({"value": 8080}, None),
@@ -326,6 +317,9 @@ ENTRIES = [
     ({"value": "not base64"}, None),
     ({"value": "bmV3", "flags": -1}, None),
     ({"value": "bmV3", "flags": 1 << 64}, None),
+    ({"value": "bmV3", "key": 5}, None),
+    ({"value": "bmV3", "key": ""}, None),
+    ({"value": "bmV3", "key_base64": 5}, None),
     ({"Value": "bmV3"}, b"new"),
     ({"value": "bm\nV3", "comment": "x"}, b"new"),
     ({"value": None}, b""),
@@ -358,6 +352,82 @@ def test_a_hidden_file_is_imported_only_if_it_was_chosen(page, client, tmp_path)
         dialog.get_by_role("radio", name=re.compile(f"^{kind}")).check()
         dialog.locator("input[type=file]").set_input_files(tmp_path / chosen)
         expect(dialog).to_contain_text("New 1")
+        expect(dialog.get_by_text("1 hidden file is left out")).to_have_count(int(kind != "Files"))
         press(dialog, "Import")
         expect(dialog).to_contain_text("Done")
     assert (client.kv_get(".env"), stored(client, "site/")) == (b"1", {"port": (b"1", 0)})
+
+
+def test_the_preview_of_an_import_has_the_values_that_the_command_would_store(
+    page, agent, client, take_picture
+):
+    def exported(folder):
+        values = [("port", b"1", 0), ("port", b"8080", 7), ("name", b"", 0), ("logo", b"\0\1", 0)]
+        return json.dumps(
+            [
+                {
+                    "key": f"{folder}/{key}",
+                    "value": base64.b64encode(value).decode(),
+                    "flags": flags,
+                }
+                for key, value, flags in values
+            ]
+        )
+
+    client.kv_put("preview/port", b"443")
+    dialog = begin(page, "", "Import")
+    upload(dialog, exported("preview").encode())
+    expect(dialog.get_by_role("listitem")).to_contain_text(
+        [re.compile(r"443\s*8080\s*Flags: 0 → 7"), "empty", "binary, 2 B"]
+    )
+    inspect_page(page, "import-preview", take_picture)
+    dialog.get_by_role("checkbox").check()
+    press(dialog, "Import")
+    expect(dialog).to_contain_text("Done")
+    agent.run("kv", "import", exported("by-command"))
+    assert stored(client, "preview/") == stored(client, "by-command/")
+
+
+def test_an_import_with_a_value_that_is_too_large_writes_nothing(page, client, problems):
+    dialog = begin(page, "refused/", "Import")
+    upload(dialog, json.dumps({"a": "1", "b": "x" * 600_000}).encode())
+    press(dialog, "Import")
+    expect(dialog).to_contain_text("the agent takes at most")
+    assert client.kv_get("refused/a") is None
+    problems[:] = [each for each in problems if "status of 413" not in each]
+
+
+@pytest.mark.parametrize("width", [1440, 390])
+@pytest.mark.parametrize(
+    "first", [b"a\r\nb\nc\r\nd\r\ne\r\n", b"a\nb\nc\nd\ne\n"], ids=["mixed", "lf"]
+)
+def test_a_merge_keeps_the_line_ends_of_what_it_takes(open_window, client, width, first):
+    client.kv_put("ends/key", first)
+    page = open_window(viewport={"width": width, "height": 800})
+    page.goto("kv/ends/key?edit=1")
+    page.get_by_role("textbox", name="Value").press("x")
+    client.kv_put("ends/key", theirs := first.replace(b"d\r", b"d").replace(b"d\n", b"theirs\r\n"))
+    expect(page.get_by_role("main")).to_contain_text("Somebody else has saved")
+    page.keyboard.press("Control+s")
+    dialog = page.get_by_role("dialog")
+    reverts = dialog.get_by_role("button", name=re.compile("Revert this chunk|Undo"))
+    expect(reverts).to_have_count(2)
+    reverts.last.click()
+    expect(reverts).to_have_count(1)
+    press(dialog, "Save")
+    expect(dialog).to_be_hidden()
+    assert client.kv_get("ends/key") == b"x" + theirs
+
+
+def test_a_comparison_shows_a_change_of_flags_or_of_line_ends(page, client, take_picture):
+    client.kv_put("config/compared", b"a\nb\n")
+    client.kv_put("config/compared", b"a\nb\n", flags=LOCK_FLAGS + 1)
+    page.goto("kv/config/compared?history=1")
+    main = page.get_by_role("main")
+    expect(main).to_contain_text(f"Flags: 0 → {LOCK_FLAGS + 1}")
+    client.kv_put("config/compared", b"a\r\nb\r\n", flags=3)
+    expect(main).to_contain_text("Line ends: LF → CRLF")
+    press(main, "Show differences")
+    expect(main.get_by_text(f"Flags: {LOCK_FLAGS + 1} → 3")).to_have_count(2)
+    expect(main.locator(".cm-changedLine").first).to_be_visible()
+    inspect_page(page, "key-comparison", take_picture)

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable
 
+import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from registry.testing.process import AgentProcess
@@ -88,3 +89,44 @@ def test_the_chosen_colour_scheme_survives_a_reload(page: Page) -> None:
 
 def background(page: Page) -> str:
     return str(page.evaluate("getComputedStyle(document.body).backgroundColor"))
+
+
+@pytest.mark.parametrize(
+    ("address", "text"),
+    [
+        ("acls/roles", "Access control is turned off"),
+        ("acls/auth-methods", "Access control is turned off"),
+        ("services/payments/instances/ams-app-01/payments-1/health-checks", "Node checks"),
+        ("services/payments/tags", "ams-app-01"),
+        ("nodes/fra-app-01/rtt", "Disk space"),
+        ("kv/create", "Slashes make folders"),
+        ("kv/config/create", "Slashes make folders"),
+        ("overview/server-status", "Servers"),
+    ],
+)
+def test_an_address_of_consuls_ui_opens_its_counterpart(
+    page: Page, address: str, text: str
+) -> None:
+    page.goto(address)
+    expect(page.locator("body")).to_contain_text(text)
+
+
+def test_a_search_result_is_scrolled_into_view(
+    open_window: Callable[..., Page], agent: AgentProcess
+) -> None:
+    for number in range(60):
+        agent.client.kv_put(f"tall-{number:02}", b"1")
+    page = open_window(viewport={"width": 1100, "height": 420})
+
+    def search(text: str) -> None:
+        page.get_by_role("button", name="Search or jump to").click()
+        page.get_by_role("combobox").last.fill(text)
+        page.keyboard.press("Enter")
+
+    page.goto("kv/tall-00")
+    expect(page.get_by_role("treeitem", name="tall-00")).to_be_in_viewport()
+    search("tall-59")
+    expect(page.get_by_role("treeitem", name="tall-59")).to_be_in_viewport()
+    search("payments-1")
+    expect(page.get_by_role("main")).to_contain_text("connection refused")
+    expect(page.get_by_role("button", name="payments-1", expanded=True)).to_be_in_viewport()

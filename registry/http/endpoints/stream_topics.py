@@ -33,6 +33,8 @@ from registry.state.kv import KvGet, KvPair
 from registry.state.lock_commands import Held, HeldLocks
 from registry.state.sessions import SessionList, SessionsOfNode
 from registry.values.catalog import SERVERS_SERVICE_ID, is_maintenance_id
+from registry.values.health.traffic import locality_of
+from registry.values.steering import is_drain
 
 #: Key and value of an item, both as JSON.
 Item = tuple[bytes, bytes]
@@ -81,10 +83,12 @@ def _show_node_summaries(rows: Iterable[NodeOverview]) -> Iterator[Item]:
             "Node": row.node.node,
             "Address": row.node.address,
             "Meta": row.node.meta,
+            "Zone": locality_of(row.node).zone,
             "Checks": [check_object(check) for check in row.checks if not check.service_id],
             "IsServer": any(service.id == SERVERS_SERVICE_ID for service in row.services),
             "ServiceCount": len(row.services),
             "FailingCount": len(failing - {""}),
+            "DrainedCount": len({check.service_id for check in row.checks if is_drain(check)}),
         }
         yield encode_json(fold(row.node.node)), encode_json(summary)
 

@@ -22,6 +22,8 @@
     {
       unknown: "There is no such page",
       unknownAbout: "The address may be mistyped. The menu has all pages.",
+      noAccess: "Access control is turned off",
+      noAccessAbout: "This agent has no tokens, policies or roles. To turn it on, see",
       failed: "This page cannot be shown",
       missing: "This page could not be loaded",
       missingAbout: "The agent may have been upgraded since you opened the UI, or it does not answer.",
@@ -33,6 +35,8 @@
     {
       unknown: "没有这个页面",
       unknownAbout: "地址可能有误，菜单中列出了所有页面。",
+      noAccess: "访问控制未启用",
+      noAccessAbout: "此代理没有令牌、策略或角色。启用方法见",
       failed: "无法显示此页面",
       missing: "无法加载此页面",
       missingAbout: "打开界面后代理可能已升级，或者代理没有响应。",
@@ -72,12 +76,15 @@
   }
 
   async function begin(): Promise<void> {
+    const askedMs = Date.now();
     const value = await askForStart();
+    agent.aheadMs = value.TimeMs - askedMs;
     agent.datacenter = value.Datacenter;
     agent.accessControl = value.AccessControl;
     agent.keyPlugins = value.KeyPlugins;
     agent.version = value.Version;
     agent.hasTimeline = value.Timeline;
+    agent.hasReleaseDirectory = value.ReleaseDirectory;
     const { datacenter, page } = router.place;
     if (!page) {
       router.go(router.to("overview", "", {}, datacenter || agent.datacenter), { replace: true });
@@ -147,6 +154,8 @@
         {#key `${router.place.datacenter}/${page.id}`}
           <PageAccess {page}>{@render content(page)}</PageAccess>
         {/key}
+      {:else if router.place.page === "access"}
+        <Notice icon="shield" title={t("noAccess")}>{t("noAccessAbout")} <code>registry docs access-control</code></Notice>
       {:else}
         <Notice title={t("unknown")}>{t("unknownAbout")}</Notice>
       {/if}

@@ -124,3 +124,25 @@ def test_the_server_refuses_what_the_page_offers_by_mistake(page: Page, admin: C
     press(page, "Review and save")
     press(page, "Save")
     expect(page.get_by_role("alert")).to_contain_text('key_prefix "config/cart/"')
+
+
+def test_export_and_rename_say_that_hidden_keys_are_left_out(page, admin, inspect):
+    for key in "team/open", "team/private/key", "whole/open":
+        admin.kv_put(key, b"1")
+    rules = 'key_prefix "" { policy = "write" } key_prefix "team/private/" { policy = "deny" }'
+    main = open_as(page, "kv/whole/", create_token(admin, "partial", rules)["SecretID"])
+    warning = page.get_by_text("the keys that it cannot read are left out")
+    for folder, count in ("whole/", 0), ("team/", 1):
+        visit(page, f"kv/{folder}")
+        expect(main.get_by_role("heading", level=1)).to_have_text(folder)
+        with page.expect_download():
+            press(main, "Export")
+        expect(warning).to_have_count(count)
+    press(main, "Rename")
+    page.get_by_label("New name").fill("moved/")
+    expect(warning).to_have_count(2)
+    inspect(page, "left-out")
+    press(page, "Move")
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    expect(warning).to_have_count(2)
+    assert [admin.kv_get(key) for key in ("moved/open", "team/private/key")] == [b"1", b"1"]

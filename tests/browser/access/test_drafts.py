@@ -6,8 +6,9 @@ from typing import NamedTuple
 import pytest
 from playwright.sync_api import expect
 
-from browser.access.users import client_of, open_as, press, rewrite, sign_in, visit
+from browser.access.users import client_of, open_as, press, rewrite, save, sign_in, visit
 from browser.test_applications import apply
+from registry.testing.process import wait_until
 
 pytestmark = pytest.mark.essential
 
@@ -165,3 +166,50 @@ def test_another_tab_keeps_its_draft_when_the_token_ends_but_not_after_a_sign_ou
     press(second, "Sign out")
     expect(page.get_by_role("button", name="Sign out")).to_be_hidden()
     assert not asks_before_unload(page)
+
+
+@pytest.mark.parametrize("expires", [True, False], ids=["expired", "deleted"])
+def test_the_form_says_how_its_token_has_ended(page, admin, inspect, expires):
+    page.clock.set_system_time(datetime(2001, 1, 1) if expires else datetime(2101, 1, 1))
+    main = open_as(page, "access/tokens")
+    token = admin.put("/v1/acl/token", json_body={"ExpirationTTL": "6s" if expires else "1h"})
+    path = f"/v1/acl/token/{token.json()['AccessorID']}"
+    visit(page, f"access/tokens/{token.json()['AccessorID']}?edit=1")
+    main.get_by_label("Description").fill(TEXT)
+    if not expires:
+        admin.delete(path)
+    wait_until(lambda: admin.get(path, accept=(200, 403)).status == 403, "the end of the token")
+    expect(main).to_contain_text("This token has expired" if expires else "Somebody has deleted")
+    expect(main.get_by_label("Lifetime")).to_have_value("6s" if expires else "60m")
+    inspect(page, f"token-{'expired' if expires else 'deleted'}")
+
+
+def test_a_deleted_policy_can_be_removed_from_the_draft_of_a_role(page, admin, inspect):
+    policy = admin.put("/v1/acl/policy", json_body={"Name": "passing"}).json()
+    main = open_as(page, "access/roles/new")
+    main.get_by_label("Name", exact=True).fill("survivor")
+    main.get_by_role("checkbox", name="passing").check()
+    visit(page, "nodes")
+    admin.delete(f"/v1/acl/policy/{policy['ID']}")
+    visit(page, "access/roles/new")
+    deleted = main.get_by_role("checkbox", name="passing deleted")
+    expect(deleted).to_be_checked()
+    inspect(page, "deleted-link")
+    deleted.click()
+    save(page)
+    assert not admin.get("/v1/acl/role/name/survivor").json().get("Policies")
+
+
+def test_a_draft_stays_when_another_tab_continues_without_a_token(page, admin):
+    token = admin.put("/v1/acl/token", json_body=GLOBAL).json()
+    main = open_as(page, "access/roles/new", token["SecretID"])
+    main.get_by_label("Description").fill(TEXT)
+    second = page.context.new_page()
+    second.goto("access/tokens")
+    expect(second.get_by_role("main")).to_contain_text("Anonymous")
+    admin.delete(f"/v1/acl/token/{token['AccessorID']}")
+    expect(main).to_contain_text("What you have typed is kept")
+    press(second, "Continue without a token")
+    expect(second.get_by_role("main")).to_contain_text("Sign in to see this page")
+    sign_in(second)
+    expect(main.get_by_label("Description")).to_have_value(TEXT)

@@ -174,3 +174,16 @@ def test_ones_own_edit_is_no_conflict_before_the_list_has_caught_up(page, admin)
     press(page.get_by_role("dialog"), "Delete")
     expect(page.get_by_role("dialog")).to_be_hidden()
     assert role["ID"] not in [each["ID"] for each in admin.get("/v1/acl/roles").json()]
+
+
+def test_consuls_list_of_roles_opens(page, admin):
+    admin.put("/v1/acl/role", json_body={"Name": "bookmarked"})
+    expect(open_as(page, "acls/roles").get_by_role("list", name="Roles")).to_contain_text("bookm")
+
+
+def test_a_form_warns_when_its_object_changes(page, admin):
+    role = admin.put("/v1/acl/role", json_body={"Name": "moving"}).json()
+    main = open_as(page, f"access/roles/{role['ID']}?edit=1")
+    expect(main.get_by_label("Description")).to_be_visible()
+    admin.put(f"/v1/acl/role/{role['ID']}", json_body={"Name": "moving", "Description": "theirs"})
+    expect(main).to_contain_text("This form does not have their change")

@@ -31,6 +31,7 @@ from registry.http.operations import (
 from registry.http.reads import ask, read_response
 from registry.http.requests.params import CONSISTENCY, DATACENTER, READ
 from registry.http.schemas.log_status import EngineConditionObject, condition_field
+from registry.runtime.wall_clock import now_ms
 from registry.state.catalog.queries import CountUsage
 
 routes = Routes(is_namespaced=True)
@@ -95,7 +96,8 @@ class StartObject(ApiObject, frozen=True):
 
     `KeyPlugins` lists which of the plugins "appconfig" and "kv" are enabled. `Version` is the
     registry's own version, not the Consul version that it reports elsewhere. `Timeline` says
-    whether the timeline is enabled.
+    whether the timeline is enabled, and `ReleaseDirectory` whether the agent serves a directory.
+    `TimeMs` is the agent's clock, which the browser's may not match.
     """
 
     datacenter: str
@@ -103,6 +105,8 @@ class StartObject(ApiObject, frozen=True):
     key_plugins: list[str]
     version: str
     timeline: bool
+    release_directory: bool
+    time_ms: int
 
 
 @routes.get("/v1/internal/ui/start", ANY_TOKEN)
@@ -114,7 +118,13 @@ async def start(request: ApiRequest) -> StartObject:
     mode = cast("_AccessControl", acl.mode) if acl.enabled else "off"
     key_plugins = sorted(installed & _KEY_PLUGINS)
     return StartObject(
-        request.caller.datacenter, mode, key_plugins, __version__, "timeline" in installed
+        datacenter=request.caller.datacenter,
+        access_control=mode,
+        key_plugins=key_plugins,
+        version=__version__,
+        timeline="timeline" in installed,
+        release_directory=bool(agent.config.release_dir),
+        time_ms=now_ms(),
     )
 
 

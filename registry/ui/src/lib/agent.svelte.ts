@@ -11,4 +11,8 @@ export const agent = $state({
   /** The installed plugins among those that the key/value page uses. */
   keyPlugins: [] as string[],
   hasTimeline: false,
+  /** Whether it was started with `-release-dir`. */
+  hasReleaseDirectory: false,
+  /** The most by which its clock is ahead of the browser's. */
+  aheadMs: 0,
 });

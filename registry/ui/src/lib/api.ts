@@ -1,4 +1,4 @@
-/** The one client of the HTTP API: every request of the UI passes here. */
+/** The one client of the HTTP API: every request of the UI passes here. Pages write by `write.svelte.ts`. */
 
 import { untrack } from "svelte";
 import { denialOf } from "./access/denials";
@@ -13,10 +13,7 @@ import { words } from "./words";
 
 export { path } from "./paths";
 
-const t = words(
-  { silent: "The agent does not answer", unknown: "{problem}. The change may have been made: look before you repeat it." },
-  { silent: "代理没有响应", unknown: "{problem}。更改可能已生效，请先查看再重试。" },
-);
+const t = words({ silent: "The agent does not answer" }, { silent: "代理没有响应" });
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -46,11 +43,10 @@ const FORBIDDEN = 403;
 const TOKEN_HEADER = "X-Consul-Token";
 const UNAVAILABLE = 503;
 export const OWN_TOKEN = "/v1/acl/token/self";
-const EXPLAIN = "/v1/acl/explain";
 const STREAM = "/v1/stream";
 
 /** Reads that have no stale form, and writes that the agent carries out itself. */
-const LEADER_ONLY = /^\/v1\/(internal\/ui\/(cluster|external-checks)|operator\/autopilot\/(state|health)|acl\/suggest)/;
+const LEADER_ONLY = /^\/v1\/(internal\/ui\/(cluster|external-checks)|operator\/autopilot\/(state|health)|acl\/suggest|release\/plan)/;
 const WITHOUT_LEADER = /^\/v1\/(agent|event)\//;
 
 /** A read that takes this long may be waiting for a leader. */
@@ -105,19 +101,22 @@ export function checkLeader(): Promise<void> {
   return done;
 }
 
-/**
- * Sends a request. Throws `ApiError` for every status from 400 up.
- *
- * Without a leader, a read gets stale data and a write fails at once. `isRead` marks a read that is
- * no GET.
- */
-export async function request(
-  method: string,
-  target: string,
-  query: Query = {},
-  { isRead = method === "GET" || target === EXPLAIN, ...init }: RequestInit & { isRead?: boolean } = {},
-): Promise<Response> {
-  if (isRead) return read(method, target, query, init);
+/** Reads. Throws `ApiError` for every status from 400 up. Without a leader, it gets stale data. */
+export const request = (target: string, query: Query = {}, init: RequestInit = {}): Promise<Response> => read("GET", target, query, init);
+
+/** The reads that have a body, with their methods. A transaction must have no verb that writes. */
+const INQUIRIES = { "/v1/acl/explain": "POST", "/v1/release/plan": "PUT", "/v1/txn": "PUT" };
+
+export const inquire = (target: keyof typeof INQUIRIES, body: unknown): Promise<Response> => read(INQUIRIES[target], target, {}, withBody(body));
+
+/** Bytes and strings are sent unchanged, and other values as JSON. */
+export function withBody(body: unknown): RequestInit {
+  const isRaw = body === undefined || typeof body === "string" || body instanceof Uint8Array;
+  return isRaw ? { body: body as BodyInit | undefined } : { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
+}
+
+/** Only for `Writer` and for signing in and out. Without a leader, it fails at once. */
+export async function unguardedWrite(method: string, target: string, query: Query, init: RequestInit): Promise<Response> {
   if (isLeaderless() && !WITHOUT_LEADER.test(target)) {
     const { signal } = untrack(identity).requests;
     await checkLeader(); // it may just have come back
@@ -126,7 +125,6 @@ export async function request(
   }
   return exchange(method, target, query, init).catch((problem) => {
     if (isServerError(problem)) void checkLeader();
-    if (problem instanceof ApiError && problem.isOutcomeUnknown) problem.message = t("unknown", { problem: problem.message.replace(/\.$/, "") });
     throw problem;
   });
 }
@@ -199,24 +197,9 @@ export async function get<T>(
   query: Query = {},
   init: RequestInit = {},
 ): Promise<Answer<T>> {
-  const response = await request("GET", target, query, init);
+  const response = await request(target, query, init);
   const index = Number(response.headers.get("X-Consul-Index") ?? 0);
   return { value: (await response.json()) as T, index };
-}
-
-/** Sends a value as JSON, or bytes unchanged. Returns the decoded response. */
-export async function send<T = unknown>(
-  method: "PUT" | "DELETE" | "POST",
-  target: string,
-  query: Query = {},
-  body?: unknown,
-): Promise<T> {
-  const isRaw = body === undefined || body instanceof Blob || body instanceof Uint8Array;
-  const sent = isRaw ? (body as BodyInit | undefined) : JSON.stringify(body);
-  const headers = isRaw ? undefined : { "Content-Type": "application/json" };
-  const response = await request(method, target, query, { body: sent ?? null, headers });
-  const text = await response.text();
-  return (text ? JSON.parse(text) : null) as T;
 }
 
 /** The value is null if the feature is turned off. */

@@ -1,6 +1,7 @@
-/** Moves the focus to the heading of a page that was navigated to, as a newly loaded page would. */
+/** Moves the focus and the view after a navigation, as a newly loaded page would. */
 
 import { tick } from "svelte";
+import type { Attachment } from "svelte/attachments";
 
 let last = "";
 let needsFocus = false;
@@ -11,6 +12,16 @@ export function arrive(place: string): void {
   last = place;
   if (needsFocus) void tick().then(focusHeading);
 }
+
+/** Keeps an element in view while the page around it loads, until the user does something. */
+export const keptInView: Attachment<HTMLElement> = (element) => {
+  const sizes = new ResizeObserver(() => element.scrollIntoView({ block: "nearest" }));
+  const listening = new AbortController();
+  const stop = () => (sizes.disconnect(), listening.abort());
+  sizes.observe(document.getElementById("content")!);
+  for (const type of ["wheel", "pointerdown", "keydown"]) addEventListener(type, stop, { signal: listening.signal, passive: true });
+  return stop;
+};
 
 function focusHeading(): void {
   const content = document.getElementById("content");

@@ -22,6 +22,8 @@ class Connection {
   /** The page was current until then, in milliseconds; 0 if it never was. */
   currentUntil = $state(0);
   readonly condition: Condition = $derived(pulse.isSilent ? "lost" : this.reported);
+  /** Whether the page shows data that may no longer be true. */
+  readonly isStale: boolean = $derived(!!leader.outage || ["stalled", "lost", "refused"].includes(this.condition));
 }
 
 export const connection = new Connection();

@@ -24,8 +24,11 @@ export class Reloaded<T> {
   #isOpen = true;
   #timer: ReturnType<typeof setTimeout> | undefined;
 
-  /** Loads until the component that creates it is gone. */
-  constructor(readonly ask: () => Promise<{ value: T }>) {
+  /** Loads until the component that creates it is gone, at least every `ageMsMax`. */
+  constructor(
+    readonly ask: () => Promise<{ value: T }>,
+    readonly ageMsMax = AGE_MS_MAX,
+  ) {
     $effect(() => {
       followRecoveries();
       untrack(this.reload);
@@ -62,6 +65,6 @@ export class Reloaded<T> {
     this.#isBusy = false;
     if (this.#isOutdated) void this.#load();
     // A hidden tab loads again when its stream reconnects.
-    else this.#timer = setTimeout(() => document.hidden || this.reload(), AGE_MS_MAX);
+    else this.#timer = setTimeout(() => document.hidden || this.reload(), this.ageMsMax);
   }
 }

@@ -18,14 +18,19 @@ const CONSULS: [RegExp, string][] = [
   [/^([^/]*)\/acls\/(\w+)\/create$/, "$1/access/$2/new"],
   [/^([^/]*)\/acls\//, "$1/access/"],
   [/^([^/]*\/services\/[^/]+)\/(instances(\/.*)?|tags|topology|intentions|routing|upstreams)$/, "$1"],
-  [/^([^/]*\/nodes\/[^/]+)\/(health-checks|service-instances|round-trip-time|lock-sessions|meta-?data)$/, "$1"],
+  [/^([^/]*\/nodes\/[^/]+)\/(health-checks|service-instances|round-trip-time|rtt|lock-sessions|meta-?data)$/, "$1"],
 ];
+
+const CONSULS_INSTANCE = /^[^/]*\/services\/[^/]+\/instances\/([^/]+\/[^/]+)/;
 
 function read(): Place {
   const rest = location.pathname.startsWith(base) ? location.pathname.slice(base.length) : "";
   const ours = CONSULS.reduce((text, [pattern, own]) => text.replace(pattern, own), rest);
+  const query = new URLSearchParams(location.search);
+  const instance = CONSULS_INSTANCE.exec(rest)?.[1];
+  if (instance && !query.has("open")) for (const name of ["instance", "open"]) query.set(name, decode(instance));
   const [datacenter = "", page = "", ...name] = decode(ours).split("/");
-  return { datacenter, page, name: name.join("/"), query: new URLSearchParams(location.search) };
+  return { datacenter, page, name: name.join("/"), query };
 }
 
 function decode(text: string): string {
@@ -64,7 +69,8 @@ class Router {
     query.delete(name);
     for (const each of [value].flat()) if (each) query.append(name, each);
     const text = query.toString();
-    this.go(location.pathname + (text ? `?${text}` : ""), { replace: true });
+    const { page, name: subject } = this.place;
+    this.go((CONSULS_INSTANCE.test(location.pathname.slice(base.length)) ? this.to(page, subject) : location.pathname) + (text ? `?${text}` : ""), { replace: true });
   }
 
   /** Follows links inside the UI without a reload. */

@@ -99,7 +99,7 @@ class Reader {
     const query = { dc: this.datacenter || undefined, index: this.#id ? undefined : this.options.index };
     const headers: HeadersInit = this.#id ? { "Last-Event-ID": this.#id } : {};
     const open = (topics: string[]) =>
-      request("GET", `/v1/stream?${topics.map((each) => `topic=${encodeURIComponent(each)}`).join("&")}`, query, { signal, headers });
+      request(`/v1/stream?${topics.map((each) => `topic=${encodeURIComponent(each)}`).join("&")}`, query, { signal, headers });
     const topics = [...this.topics.keys()];
     const response = await open(topics).catch((error: unknown) => {
       // An agent that blocks its keys still shows the rest of a page.

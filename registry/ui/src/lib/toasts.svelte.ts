@@ -1,6 +1,5 @@
 /** Short messages about the success or failure of an action. */
 
-import { onDestroy } from "svelte";
 import { problemText } from "./refusals";
 
 export interface Toast {
@@ -26,23 +25,17 @@ export function dismiss(id: number): void {
   if (at >= 0) toasts.splice(at, 1);
 }
 
-/** Returns a function that gives an error to `show`, or shows it as a message once the calling component is gone. */
-export function inPlace(show: (problem: Error) => void): (problem: unknown) => void {
-  let isGone = false;
-  onDestroy(() => (isGone = true));
-  return (problem) => (isGone ? void attempt(() => Promise.reject(problem)) : show(problem as Error));
-}
+/** Signing out aborts requests, and the next user must not see their errors. */
+export const isAborted = (problem: unknown): boolean => problem instanceof DOMException && problem.name === "AbortError";
 
-/** Runs a user's action and shows its error, if any. Returns whether it succeeded. */
+/** Runs a user's action that is no write, such as a download, and shows its error, if any. Returns whether it succeeded. */
 export async function attempt(work: () => Promise<unknown>, done = ""): Promise<boolean> {
   try {
     await work();
     if (done) say(done);
     return true;
   } catch (problem) {
-    // Signing out aborts requests, and the next user must not see their errors.
-    if (problem instanceof DOMException && problem.name === "AbortError") return false;
-    say(problemText(problem), { isProblem: true });
+    if (!isAborted(problem)) say(problemText(problem), { isProblem: true });
     return false;
   }
 }

@@ -11,7 +11,7 @@ const FRESH_MS = 10_000;
 
 addEventListener("vite:preloadError", () => {
   if (performance.now() < FRESH_MS) return;
-  const isThere = request("GET", base.slice(prefix.length));
+  const isThere = request(base.slice(prefix.length));
   isThere.then(
     () => location.reload(),
     () => {}, // the page reports that the agent is down

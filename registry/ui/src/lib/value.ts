@@ -60,14 +60,16 @@ function isJson(text: string): boolean {
   }
 }
 
-/** Returns the text's line ending, which editing preserves. */
-export const lineEndOf = (text: string): string =>
-  /\r\n/.test(text) && !/(^|[^\r])\n|\r(?!\n)/.test(text) ? "\r\n" : "\n";
+/** Returns the line ending that all lines of the text have, or null if it has none, or several kinds. */
+export function lineEndOf(text: string): "\n" | "\r\n" | null {
+  if (!text.includes("\r\n")) return text.includes("\n") ? "\n" : null;
+  return /(^|[^\r])\n|\r(?!\n)/.test(text) ? null : "\r\n";
+}
 
-/** Returns an edited text with the line ending of `original`, unless that has none, or both kinds. */
+/** Returns an edited text with the line ending of `original`, if that has one. */
 export function withLineEndsOf(original: string, edited: string): string {
-  const isUniform = lineEndOf(original) === "\r\n" || (original.includes("\n") && !original.includes("\r\n"));
-  return isUniform ? edited.replace(/\r?\n/g, lineEndOf(original)) : edited;
+  const end = lineEndOf(original);
+  return end ? edited.replace(/\r?\n/g, end) : edited;
 }
 
 /** Hands bytes to the browser to be saved as a file. */

@@ -1,18 +1,21 @@
 <script lang="ts">
   import type { Snippet } from "svelte";
-  import { attempt } from "../lib/toasts.svelte";
+  import { say } from "../lib/toasts.svelte";
   import { words } from "../lib/words";
+  import { Writer, type Write } from "../lib/write.svelte";
   import Dialog from "./Dialog.svelte";
+  import WriteProblem from "./WriteProblem.svelte";
 
-  /** A confirmation dialog. */
+  /** A dialog that confirms a write. */
   let {
     open = $bindable(false),
     title,
     action,
     done = "",
     danger = true,
+    disabled = false,
     draft,
-    run,
+    write,
     children,
   }: {
     open?: boolean;
@@ -23,20 +26,30 @@
     done?: string;
     /** Whether the action destroys data. */
     danger?: boolean;
+    /** Whether the form is still incomplete. */
+    disabled?: boolean;
     /** What the user types into the dialog. */
     draft?: { drop: () => void };
-    run: () => Promise<unknown>;
+    write: () => Write;
     children: Snippet;
   } = $props();
 
   const t = words({ cancel: "Cancel" }, { cancel: "取消" });
 
-  let isRunning = $state(false);
+  const writer = new Writer(() => open);
+  $effect(() => void (open && writer.reset()));
 
-  async function confirm(): Promise<void> {
-    isRunning = true;
-    if (await attempt(run, done)) finish();
-    isRunning = false;
+  function confirm(): void {
+    const wanted = write();
+    const message = done;
+    void writer.run({
+      ...wanted,
+      done() {
+        if (message) say(message);
+        wanted.done?.();
+        finish();
+      },
+    });
   }
 
   function finish(): void {
@@ -45,10 +58,13 @@
   }
 </script>
 
-<Dialog bind:open {title} isBusy={isRunning}>
-  {@render children()}
+<Dialog bind:open {title} isBusy={writer.isRunning}>
+  <div class="stack">
+    <WriteProblem {writer} />
+    <div>{@render children()}</div>
+  </div>
   {#snippet actions()}
     <button class="button" onclick={finish}>{t("cancel")}</button>
-    <button class={["button", danger ? "danger" : "main"]} disabled={isRunning} onclick={confirm}>{action}</button>
+    <button class={["button", danger ? "danger" : "main"]} disabled={disabled || writer.isRunning} onclick={confirm}>{action}</button>
   {/snippet}
 </Dialog>

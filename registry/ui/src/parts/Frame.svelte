@@ -2,6 +2,7 @@
   import { tick, type Snippet } from "svelte";
   import { MediaQuery } from "svelte/reactivity";
   import { agent } from "../lib/agent.svelte";
+  import { connection } from "../lib/connection.svelte";
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
   import { pages, type Page } from "../pages";
@@ -100,7 +101,7 @@
     </header>
     <main id="content" tabindex="-1">
       <Outage />
-      {@render children()}
+      <div class={["contents", { stale: connection.isStale }]}>{@render children()}</div>
     </main>
   </div>
 </div>

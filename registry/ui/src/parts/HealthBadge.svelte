@@ -28,8 +28,8 @@
   .critical i { border-radius: 1px; transform: rotate(45deg); }
   .warning { color: var(--warn); background: var(--warn-bg); }
   .warning i { border-radius: 1px; }
-  .maintenance { color: var(--accent); background: var(--accent-bg); }
-  .maintenance i { border: 2px solid; background: none; }
+  .maintenance, .drained { color: var(--accent); background: var(--accent-bg); }
+  .maintenance i, .drained i { border: 2px solid; background: none; }
   .passing { color: var(--good); background: var(--good-bg); }
   b { font-variant-numeric: tabular-nums; }
 </style>

@@ -3,8 +3,8 @@
   import { router } from "../lib/router.svelte";
   import { words } from "../lib/words";
 
-  /** Filter buttons with a count per health state. The URL parameter is `health`. */
-  const { healths }: { healths: readonly Health[] } = $props();
+  /** Filter buttons with a count per health state. The URL parameter is `health`. `total` is needed if an item can have two states. */
+  const { healths, total = healths.length }: { healths: readonly Health[]; total?: number } = $props();
 
   const t = words({ all: "All", by: "Filter by health" }, { all: "全部", by: "按健康状态筛选" });
 
@@ -15,7 +15,7 @@
 </script>
 
 <div class="row" role="group" aria-label={t("by")}>
-  <button aria-pressed={!chosen} onclick={() => router.filter("health", "")}>{t("all")} <b>{healths.length}</b></button>
+  <button aria-pressed={!chosen} onclick={() => router.filter("health", "")}>{t("all")} <b>{total}</b></button>
   {#each counts as { health, count } (health)}
     {#if count || chosen === health}
       <button class={health} aria-pressed={chosen === health} onclick={() => router.filter("health", chosen === health ? "" : health)}>

@@ -14,7 +14,7 @@
 
   async function load(target: string): Promise<string> {
     try {
-      return await (await request("GET", target, { dc: undefined })).text();
+      return await (await request(target, { dc: undefined })).text();
     } catch (problem) {
       // The agent describes a failed panel with a page of its own.
       if (problem instanceof ApiError && /^<!doctype/i.test(problem.message)) return problem.message;

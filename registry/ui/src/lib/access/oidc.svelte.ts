@@ -1,6 +1,6 @@
 /** Sign-in by OpenID Connect. The tab leaves for the provider, which sends it to `oidc/callback`. */
 
-import { get, request } from "../api";
+import { get, unguardedWrite, withBody } from "../api";
 import { base } from "../base";
 import { problemText } from "../refusals";
 import { router } from "../router.svelte";
@@ -42,8 +42,7 @@ export const oidc = $state({
 });
 
 async function post<T>(step: string, body: object): Promise<T> {
-  const init = { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } };
-  return (await request("POST", `/v1/acl/oidc/${step}`, { dc: undefined }, init)).json();
+  return (await unguardedWrite("POST", `/v1/acl/oidc/${step}`, { dc: undefined }, withBody(body))).json();
 }
 
 export const listMethods = async (): Promise<Method[]> => (await get<Method[]>("/v1/acl/oidc/methods", { dc: undefined })).value;

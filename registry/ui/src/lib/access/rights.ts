@@ -1,7 +1,7 @@
 /** The rights of a token, as `/v1/acl/explain` reports them. The UI only shows them; servers decide. */
 
 import { agent } from "../agent.svelte";
-import { send } from "../api";
+import { inquire } from "../api";
 import { router } from "../router.svelte";
 import type { Api } from "../schema";
 import type { Need } from "./denials";
@@ -15,8 +15,8 @@ export interface Explained {
   Rules?: string;
 }
 
-export const explain = (subject: Explained, Requests: Need[] = []): Promise<Explanation> =>
-  send("POST", "/v1/acl/explain", {}, { ...subject, Requests });
+export const explain = async (subject: Explained, Requests: Need[] = []): Promise<Explanation> =>
+  (await inquire("/v1/acl/explain", { ...subject, Requests })).json();
 
 /** Loads the caller's rules for the datacenter that is shown. A failure keeps the known rules. */
 export async function loadRights(): Promise<void> {

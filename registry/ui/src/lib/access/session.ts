@@ -1,6 +1,6 @@
 /** Signing in and out. */
 
-import { get, isAclMissing, OWN_TOKEN, request, withToken } from "../api";
+import { get, isAclMissing, OWN_TOKEN, unguardedWrite, withToken } from "../api";
 import { problemText } from "../refusals";
 import { router } from "../router.svelte";
 import type { Api } from "../schema";
@@ -32,6 +32,12 @@ export async function signIn(secret: string): Promise<void> {
   adopt({ ...value, SecretID: secret });
 }
 
+/** After the end of a token, goes on without one in this tab. It is no sign-out, so other tabs keep their drafts. */
+export function continueAnonymously(): void {
+  switchTo(new Identity());
+  router.go(router.to("overview"), { replace: true });
+}
+
 /**
  * Forgets the token in all tabs, and deletes it if a login has made it. Leaves the page, because its
  * URL may contain a private name.
@@ -43,7 +49,7 @@ export function signOut(): void {
   router.go(router.to("overview"), { replace: true });
   if (!token?.isLogin) return;
   // With `keepalive`, the user may close the tab at once.
-  request("POST", "/v1/acl/logout", { dc: undefined }, { ...withToken(token.secret), keepalive: true }).catch((problem) => {
+  unguardedWrite("POST", "/v1/acl/logout", { dc: undefined }, { ...withToken(token.secret), keepalive: true }).catch((problem) => {
     if (!isAclMissing(problem) && problem.name !== "AbortError") say(t("kept", { reason: problemText(problem) }), { isProblem: true });
   });
 }

@@ -14,7 +14,9 @@
 
   const all = followAcl<AclObject[]>(untrack(() => kind));
   const items = $derived(all.value?.value);
-  const listed = $derived(items?.find((each) => idOf(each) === id));
+  /** A save has found the object gone. The list does not report at once that a token has expired. */
+  let isGone = $state(false);
+  const listed = $derived(isGone ? undefined : items?.find((each) => idOf(each) === id));
   const draftName = $derived(`access/${kind}/${id}`);
 </script>
 
@@ -24,11 +26,10 @@
 {:else if !id}
   <List {kind} {items} />
 {:else if listed}
-  <Details {kind} {id} {listed} {draftName} />
+  <Details {kind} {id} {listed} {draftName} onGone={() => (isGone = true)} />
 {:else if items}
   <h1>{t(kind)}</h1>
   {#if hasDraft(draftName)}
-    <Notice kind="warn" title={t(kind === "tokens" ? "endedWhileEditing" : "goneWhileEditing")} />
     <Form {kind} item={{}} {draftName} />
   {:else}
     <Notice title={t("gone")} />

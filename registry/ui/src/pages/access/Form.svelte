@@ -1,35 +1,48 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { guard, writeDenial } from "../../lib/access/guard";
+  import { agent } from "../../lib/agent.svelte";
   import { Draft } from "../../lib/draft.svelte";
-  import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
-  import { inPlace, say } from "../../lib/toasts.svelte";
+  import { haveSameIndex, Seen } from "../../lib/seen.svelte";
+  import { say } from "../../lib/toasts.svelte";
+  import { randomId, Writer } from "../../lib/write.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
   import Code from "../../parts/code/Code.svelte";
   import Difference from "../../parts/code/Difference.svelte";
-  import { fieldsOf, lifetimeOf, objectOf, outlineOf } from "./fields";
+  import { fieldsOf, lifetimeOf, matches, objectOf, outlineOf } from "./fields";
   import Links from "./Links.svelte";
-  import { idOf, isBuiltIn, isOwn, read, write, type AclObject, type Kind } from "./objects";
+  import { find, idOf, isBuiltIn, isOwn, list, write, type AclObject, type Kind } from "./objects";
   import WhatIf from "./WhatIf.svelte";
   import { t } from "./words";
 
   /** Edits a token, policy or role, and shows the difference before saving. `item` is empty for a new one. */
-  const { kind, item, draftName, onSaved }: { kind: Kind; item: AclObject; draftName: string; onSaved?: (stored: AclObject) => void } = $props();
+  const { kind, item, draftName, onSaved, onGone }: {
+    kind: Kind;
+    item: AclObject;
+    draftName: string;
+    onSaved?: (stored: AclObject) => void;
+    onGone?: () => void;
+  } = $props();
 
   const EXAMPLE = 'key_prefix "config/" { policy = "read" }';
 
   const initial = untrack(() => item);
   const id = idOf(initial);
-  /** `base` is the version that the user began to edit. The draft has the lifetime, in case the token must be created again. */
-  const { fields, drop } = untrack(() => new Draft(draftName, { ...fieldsOf(initial), lifetime: lifetimeOf(initial), base: initial.ModifyIndex ?? 0 }));
+  /** `base` is the version that the user began to edit. The lifetime and the expiry are for a token that must be created again. */
+  const { fields, drop } = untrack(
+    () => new Draft(draftName, { ...fieldsOf(initial), lifetime: lifetimeOf(initial), expiry: initial.ExpirationTime ?? "", base: initial.ModifyIndex ?? 0 }),
+  );
+  const isRecreated = !id && fields.base > 0;
+  const hasExpired = Date.parse(fields.expiry) <= Date.now() + agent.aheadMs;
+  const seen = new Seen<AclObject | null>(initial, () => find(kind, id), haveSameIndex);
   /** The version that the user compares with. */
-  let saved = $state.raw(initial);
+  const saved = $derived(seen.value ?? initial);
   let isReviewing = $state(false);
-  let isSaving = $state(false);
-  let problem = $state("");
-  const fail = inPlace((failure) => (problem = problemText(failure)));
+  const writer = new Writer(() => isReviewing);
+  $effect(() => void (seen.value || onGone?.()));
 
   const edited = $derived(objectOf(kind, fields, saved));
   const isChanged = $derived(outlineOf(edited) !== outlineOf(saved));
@@ -41,25 +54,31 @@
 
   function review(event: SubmitEvent): void {
     event.preventDefault();
-    problem = "";
+    if (writer.setback === "failed") writer.reset();
     isReviewing = true;
   }
 
-  async function save(): Promise<void> {
-    isSaving = true;
-    try {
-      // These endpoints have no check-and-set, so look for another user's change just before writing.
-      const current = id ? await read(kind, id) : saved;
-      if (current.ModifyIndex === saved.ModifyIndex) {
-        const stored = await write(kind, edited);
-        onSaved?.(stored);
-        leave(idOf(stored));
+  /** A new token gets its ID here, so that it is found after a lost response, and never made twice. */
+  const accessor = untrack(() => (kind === "tokens" && !id ? randomId() : undefined));
+
+  async function storedAs({ Name }: AclObject): Promise<AclObject | null> {
+    const storedId = id || accessor || (await list(kind)).find((each) => each.Name === Name)?.ID;
+    return storedId ? find(kind, storedId) : null;
+  }
+
+  function save(): void {
+    const sent = $state.snapshot(accessor ? { ...edited, AccessorID: accessor } : edited);
+    let stored: AclObject | null;
+    void writer.run({
+      seen: id ? seen : null,
+      send: async (send) => (stored = await write(send, kind, id, sent)),
+      isMade: async () => !!(stored = await storedAs(sent)) && matches(stored, sent),
+      done() {
+        onSaved?.(stored!);
+        leave(idOf(stored!));
         say(t("saved"));
-      } else saved = current;
-    } catch (failure) {
-      fail(failure);
-    }
-    isSaving = false;
+      },
+    });
   }
 </script>
 
@@ -71,6 +90,11 @@
   </div>
 {/snippet}
 
+{#if isRecreated}
+  <Notice kind="warn" title={t(hasExpired ? "expiredWhileEditing" : "goneWhileEditing")}>{t(kind === "tokens" ? "newTokenAbout" : "newIdAbout")}</Notice>
+{:else if id && item.ModifyIndex !== fields.base && !writer.isRunning}
+  <Notice kind="warn" title={t("conflict")}>{t("behindAbout")}</Notice>
+{/if}
 <form class="card stack" onsubmit={review} {@attach (form) => form.querySelector("input")?.focus()}>
   <div class="columns">
     {#if kind !== "tokens"}{@render hinted("name")}{/if}
@@ -100,9 +124,9 @@
 </form>
 {#if kind === "policies" && fields.rules}<WhatIf subject={{ Rules: fields.rules }} />{/if}
 
-<Dialog wide title={t("review")} isBusy={isSaving} bind:open={isReviewing}>
+<Dialog wide title={t("review")} isBusy={writer.isRunning} bind:open={isReviewing}>
   <div class="stack">
-    {#if problem}<Notice kind="bad" title={problem} />{/if}
+    {#if writer.setback !== "changed"}<WriteProblem {writer} />{/if}
     {#if id && saved.ModifyIndex !== fields.base}<Notice kind="warn" title={t("conflict")}>{t("conflictAbout")}</Notice>{/if}
     {#if isOwn(initial)}<Notice kind="warn" title={t("ownToken")} />{/if}
     <p class="faint">{t("difference")}</p>
@@ -110,7 +134,7 @@
   </div>
   {#snippet actions()}
     <button class="button" onclick={() => (isReviewing = false)}>{t("cancel")}</button>
-    <button class="button main" disabled={isSaving} onclick={save}>{t("save")}</button>
+    <button class="button main" disabled={writer.isRunning} onclick={save}>{t("save")}</button>
   {/snippet}
 </Dialog>
 

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { get, path } from "../../lib/api";
-  import { problemText } from "../../lib/refusals";
+  import { Reloaded } from "../../lib/reloaded.svelte";
   import { collator } from "../../lib/shown";
   import type { Link } from "./objects";
   import { t } from "./words";
@@ -10,6 +10,13 @@
 
   /** Longer lists get a filter. */
   const SHORT = 8;
+
+  /** A blocking read would take more of the browser's six connections. */
+  const AGE_MS_MAX = 1000;
+
+  const stored = new Reloaded(() => get<Link[]>(path("/v1/acl", kind)), AGE_MS_MAX);
+  /** A draft may name what has been deleted since. The servers would refuse it. */
+  const deleted = $derived(chosen.filter(({ ID }) => stored.value?.every((each) => each.ID !== ID)));
 
   let filter = $state("");
   const has = (id: string) => chosen.some((each) => each.ID === id);
@@ -26,16 +33,19 @@
 <fieldset>
   <legend>{t(kind)}</legend>
   <div>
-    {#await get<Link[]>(path("/v1/acl", kind)) then { value }}
-      {#if value.length > SHORT}<input type="search" placeholder={t("search")} aria-label={t("search")} bind:value={filter} />{/if}
-      {#each matching(value) as link (link.ID)}
+    {#if stored.value}
+      {#if stored.value.length > SHORT}<input type="search" placeholder={t("search")} aria-label={t("search")} bind:value={filter} />{/if}
+      {#each deleted as link (link.ID)}
+        <label class="choice"><input type="checkbox" checked onchange={() => toggle(link)} />{link.Name} <span class="pill bad">{t("deletedLink")}</span></label>
+      {/each}
+      {#each matching(stored.value) as link (link.ID)}
         <label class="choice"><input type="checkbox" checked={has(link.ID)} onchange={() => toggle(link)} />{link.Name}</label>
       {:else}
         <span class="faint">{t("none")}</span>
       {/each}
-    {:catch problem}
-      <p role="alert">{problemText(problem)}</p>
-    {/await}
+    {:else if stored.problem}
+      <p role="alert">{stored.problem}</p>
+    {/if}
   </div>
 </fieldset>
 

@@ -72,6 +72,9 @@ export function objectOf(kind: Kind, fields: ReturnType<typeof fieldsOf>, saved:
   };
 }
 
+/** Whether a stored object has all that a write has sent. It has an expiry in place of a lifetime. */
+export const matches = (stored: AclObject, sent: AclObject): boolean => outlineOf(stored) === outlineOf({ ...sent, ExpirationTTL: undefined });
+
 /** Returns the editable parts as text, one item per line. */
 export function outlineOf(item: AclObject): string {
   const fields = fieldsOf(item);

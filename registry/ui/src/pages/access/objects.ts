@@ -1,8 +1,9 @@
 /** Reads and writes tokens, policies and roles. One type describes all three. */
 
 import { identity } from "../../lib/access/identity.svelte";
-import { get, path, send } from "../../lib/api";
+import { ApiError, get, isAclMissing, path } from "../../lib/api";
 import type { Api } from "../../lib/schema";
+import type { Send } from "../../lib/write.svelte";
 import { t } from "./words";
 
 const SINGULAR = { tokens: "token", policies: "policy", roles: "role" };
@@ -29,17 +30,24 @@ const withoutSecret = ({ SecretID: _, ...item }: AclObject & { SecretID?: string
 
 export const read = async (kind: Kind, id: string): Promise<AclObject> => withoutSecret((await get<AclObject>(urlOf(kind, id))).value);
 
+/** Like `read`, but returns null for an object that has been deleted or has expired. */
+export const find = (kind: Kind, id: string): Promise<AclObject | null> =>
+  read(kind, id).catch((problem) => (isAclMissing(problem) || (problem instanceof ApiError && problem.status === 404) ? null : Promise.reject(problem)));
+
+/** The entries of a list lack the rules. */
+export const list = async (kind: Kind): Promise<AclObject[]> => (await get<AclObject[]>(path("/v1/acl", kind))).value.map(withoutSecret);
+
 export async function readSecret(accessor: string): Promise<string> {
   const { SecretID } = (await get<Required<Api["TokenObject"]>>(urlOf("tokens", accessor))).value;
   if (SecretID === "<hidden>") throw new Error(t("secretDenied"));
   return SecretID;
 }
 
-/** Creates or replaces an object, and returns it as `read` would. */
-export const write = async (kind: Kind, item: AclObject): Promise<AclObject> =>
-  withoutSecret(await send<AclObject>("PUT", urlOf(kind, idOf(item)), {}, item));
+/** Replaces the object with this ID, or with "" creates one. Returns it as `read` would. */
+export const write = async (send: Send, kind: Kind, id: string, item: AclObject): Promise<AclObject> =>
+  withoutSecret(await send<AclObject>("PUT", urlOf(kind, id), {}, item));
 
-/** Makes a token with the same rights and a new secret. Returns its accessor. */
-export const clone = async (accessor: string): Promise<string> => idOf(await send<AclObject>("PUT", `${urlOf("tokens", accessor)}/clone`, {}, {}));
+/** Makes a token with the same rights and a new secret. */
+export const clone = async (send: Send, accessor: string): Promise<AclObject> => withoutSecret(await send<AclObject>("PUT", `${urlOf("tokens", accessor)}/clone`, {}, {}));
 
-export const remove = (kind: Kind, id: string): Promise<unknown> => send("DELETE", urlOf(kind, id));
+export const remove = (send: Send, kind: Kind, id: string): Promise<unknown> => send("DELETE", urlOf(kind, id));

@@ -1,8 +1,10 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { guard } from "../../lib/access/guard";
+  import { agent } from "../../lib/agent.svelte";
   import { get, getIfSupported, path, type Answer } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
+  import { pulse } from "../../lib/pulse.svelte";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
   import type { Api } from "../../lib/schema";
@@ -13,13 +15,15 @@
   import Notice from "../../parts/Notice.svelte";
   import Comparison from "./Comparison.svelte";
   import Configuration from "./Configuration.svelte";
+  import DirectoryErrors from "./DirectoryErrors.svelte";
   import Healthy from "./Healthy.svelte";
   import Instances from "./Instances.svelte";
   import Outcome from "./Outcome.svelte";
+  import { isFailure, outcomesOf } from "./outcomes";
   import Overrides from "./Overrides.svelte";
   import PlanDialog from "./PlanDialog.svelte";
   import ReleaseDialog from "./ReleaseDialog.svelte";
-  import { applications, overridesOf, releaseAddress, releasesOf, rollbackDenial, type Proposal, type Status } from "./releases";
+  import { applications, isUnfinished, overridesOf, releaseAddress, releasesOf, rollbackDenial, type Proposal, type Status } from "./releases";
   import Releases from "./Releases.svelte";
   import Rollout from "./Rollout.svelte";
   import Tabs from "./Tabs.svelte";
@@ -55,16 +59,19 @@
   });
 
   const last = new Reloaded(() => getIfSupported<Api["RolloutObject"]>(path("/v1/release/rollout", name)));
-  const rollout = $derived(status.value?.value.Rollout ?? last.value);
-  const isUnfinished = $derived(rollout?.State === "waiting" || rollout?.State === "running");
+  const rollout = $derived(status.value?.value.Rollout ?? (last.value && isUnfinished(last.value.State) ? last.value : undefined));
+  const isRunning = $derived(rollout?.State === "running");
+  const outcomes = new Reloaded(async () => ({ value: await outcomesOf(name, releases.value ?? []) }));
   const overrides = new Reloaded(async () => (tab === "overrides" ? overridesOf(name) : { value: undefined }));
 
   function reload(): void {
     for (const each of [found, releases, last, unfinished]) untrack(each.reload);
   }
   $effect(() => (void version, reload()));
-  $effect(() => (void status.value, untrack(last.reload)));
-  $effect(() => void (status.value?.value.Rollout && untrack(releases.reload))); // further ones may wait behind it
+  $effect(() => (void status.value, untrack(last.reload), untrack(releases.reload)));
+  $effect(() => (void releases.value, untrack(outcomes.reload)));
+  // An approver need not have the right to read the status.
+  $effect(() => void (status.value || (void pulse.beats, reload())));
   $effect(() => (void [version, tab], untrack(overrides.reload)));
 
   let proposal = $state.raw<Proposal>();
@@ -87,7 +94,7 @@
   {#if reports.length}<a href={router.to("applications", name, { tab: "instances" })}><Healthy {healthy} warning={countOf("warning")} total={reports.length} /></a>{/if}
   <span class="row push">
     {#if reports.some((each) => each.Service === name)}<a class="button bare" href={router.to("services", name)}><Icon name="services" size={16} />{t("service")}</a>{/if}
-    {#if !isUnfinished && releases.value?.some((each) => each.Number < served)}
+    {#if !isRunning && releases.value?.some((each) => each.Number < served)}
       <button class="button" {@attach guard(rollbackDenial(name))} onclick={() => propose({ app: name, title: t("rollBack"), body: { Rollback: { Application: name } }, undoes: served })}>
         <Icon name="history" size={16} />{t("rollBack")}
       </button>
@@ -96,6 +103,7 @@
 </div>
 <div class="stack">
   <Denied />
+  {#if agent.hasReleaseDirectory}<DirectoryErrors {version} />{/if}
   {#if app?.Release}
     <p class="row current">
       <a href={releaseAddress(name, app.Release)}><strong>{t("numbered", { number: String(app.Release) })}</strong></a>
@@ -115,12 +123,11 @@
     <UnservedCommits {app} {version} />
     {#if app.Unclaimed}<Notice kind="warn" title={t("unclaimedTitle", { name })}>{t("unclaimedAbout")}</Notice>{/if}
   {/if}
-  {#if rollout}
-    {#key rollout.Release}
-      {#if isUnfinished}<Rollout {rollout} {propose} />{:else}<Outcome {rollout} {healthy} total={reports.length} />{/if}
-    {/key}
-  {/if}
+  {#if rollout}{#key rollout.Release}<Rollout {rollout} {propose} />{/key}{/if}
   <Waiting app={name} releases={releases.value ?? []} shown={rollout?.Release} {propose} />
+  {#each outcomes.value ?? [] as outcome, at (outcome.Release)}
+    {#if !isRunning || isFailure(outcome.State)}<Outcome rollout={outcome} label={t(at ? "lastFailure" : "lastRelease")} {healthy} total={reports.length} />{/if}
+  {/each}
   <Tabs tabs={[...TABS]} current={tab} />
   {#if tab === "releases"}
     <Releases app={name} {releases} {served} {propose} />

@@ -14,7 +14,7 @@
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
   import { NO_PROFILE, profileName, profileOf, profileQuery, profilesOf } from "./fleet";
-  import { exactly, overriddenFor, settingsOf, textOf, valueDraft, versionOf, type Application, type Proposal, type Setting, type Status } from "./releases";
+  import { exactly, overriddenFor, settingsOf, stampOf, textOf, valueDraft, versionOf, type Application, type Proposal, type Setting, type Status } from "./releases";
   import ValueForm from "./ValueForm.svelte";
   import WholeFiles from "./WholeFiles.svelte";
   import { t } from "./words";
@@ -60,7 +60,7 @@
         const { settings, ...version } = await settingsOf(app.Name, query);
         return { value: { asked, ...version, rows: settings.map(rowOf) } };
       }
-      const response = await request("GET", path("/v1/appconfig", app.Name), { ...query, masked: true });
+      const response = await request(path("/v1/appconfig", app.Name), { ...query, masked: true });
       return { value: { asked, ...versionOf(response), text: query.format === "json" ? textOf(await exactly(response), 2) : await response.text() } };
     } catch (problem) {
       if (problem instanceof ApiError && [400, 403, 404, 422].includes(problem.status)) return { value: { asked, refusal: problem } };
@@ -158,7 +158,7 @@
         </div>
       {/snippet}
       {#snippet inside(row)}
-        <ValueForm app={app.Name} profiles={named} setting={row} {propose} />
+        {#key stampOf(row)}<ValueForm app={app.Name} profiles={named} setting={row} {propose} />{/key}
       {/snippet}
     </LongList>
   </div>

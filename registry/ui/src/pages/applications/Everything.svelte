@@ -1,4 +1,5 @@
 <script lang="ts">
+  import { agent } from "../../lib/agent.svelte";
   import { get, type Answer } from "../../lib/api";
   import type { ServiceState } from "../../lib/capacity";
   import { Latest } from "../../lib/connection.svelte";
@@ -13,6 +14,7 @@
   import Copy from "../../parts/Copy.svelte";
   import Notice from "../../parts/Notice.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
+  import DirectoryErrors from "./DirectoryErrors.svelte";
   import ReleaseDialog from "./ReleaseDialog.svelte";
   import { applications, releasesOf, type Application } from "./releases";
   import Releases from "./Releases.svelte";
@@ -65,6 +67,7 @@
 <div class="stack">
   <Tabs tabs={["title", "releases"]} current={tab} />
   <Denied />
+  {#if agent.hasReleaseDirectory}<DirectoryErrors version={listed.value} />{/if}
   <UnservedCommits version={listed.value} />
   {#if tab === "releases"}
     <Releases {releases} />

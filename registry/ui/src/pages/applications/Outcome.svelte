@@ -6,8 +6,8 @@
   import Steps from "./Steps.svelte";
   import { t } from "./words";
 
-  /** What became of the last release. The instances may have failed since, so it also gets their present health. */
-  const { rollout, healthy, total }: { rollout: Rollout; healthy: number; total: number } = $props();
+  /** What became of a release. The instances may have failed since, so it also gets their present health. */
+  const { rollout, label, healthy, total }: { rollout: Rollout; label: string; healthy: number; total: number } = $props();
 
   const number = $derived(String(rollout.Release));
   const outcome = $derived(rollout.State as Exclude<Rollout["State"], "waiting" | "running">);
@@ -15,7 +15,7 @@
   const tone = $derived(isFailing && !healthy ? "bad" : isFailing ? "warn" : TONES[outcome]);
 </script>
 
-<section class={["card", tone]} aria-label={t("lastRelease")}>
+<section class={["card", tone]} aria-label={label}>
   <details class="inside" open={Boolean(tone)}>
     <summary><h2>{t(rollout.Rejected ? "rejectedTitle" : `${outcome}Title`, { number })}{#if isFailing}{t("butFailing", { n: total - healthy, total })}{/if}</h2></summary>
     <div class="stack">

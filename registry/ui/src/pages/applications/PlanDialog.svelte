@@ -1,16 +1,18 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { ApiError, send } from "../../lib/api";
+  import { ApiError } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
-  import { pulse } from "../../lib/pulse.svelte";
   import { inOwnWords, problemText } from "../../lib/refusals";
   import type { Api } from "../../lib/schema";
-  import { inPlace, say } from "../../lib/toasts.svelte";
+  import { say } from "../../lib/toasts.svelte";
+  import { Writer } from "../../lib/write.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
   import Changes from "./Changes.svelte";
   import Gaps from "./Gaps.svelte";
-  import { isMade, plannedFor, planOf, type Plan, type Proposal, type Sent } from "./releases";
+  import { isMade } from "./recognition";
+  import { plannedFor, planOf, type Plan, type Proposal } from "./releases";
   import { t } from "./words";
 
   /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. `newest` is the application's last release. */
@@ -20,36 +22,33 @@
 
   const { fields, drop } = untrack(() => new Draft(`release/${proposal.app}/${JSON.stringify([Object.keys(proposal.body), proposal.body.Set?.[0]?.Name])}`, { message: "" }));
   const { app, done } = untrack(() => proposal);
-  let isRunning = $state(false);
-  let refusal = $state("");
+  const writer = new Writer();
   let attempts = $state(0);
   let isForced = $state(false);
   let keepsOwn = $state(false);
-  /** A release whose answer was lost. It may still arrive, so the dialog looks for it until it closes. */
-  let lost = $state.raw<Sent>();
-  let hasLooked = $state(false);
-  const fail = inPlace((problem) => (refusal = problemText(problem)));
 
   const wanted = $derived({ ...proposal.body, Force: isForced || undefined, KeepOwn: keepsOwn || undefined });
   const planned = $derived((void attempts, plannedFor(wanted, proposal.undoes)));
   /** Whether a refused change is only refused because a profile keeps a value of its own. */
   const passesIfKept = async (): Promise<boolean> => !!wanted.Set && !keepsOwn && planOf({ ...wanted, KeepOwn: true }).then(() => true, () => false);
 
-  async function release(body: Api["ReleaseBody"], plan: Plan): Promise<void> {
-    const message = fields.message || (body.Rollback ? "" : proposal.title);
-    const sent = { plan, message, newest };
-    isRunning = true;
-    refusal = "";
-    try {
-      const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, { ...body, Base: plan.Base, Message: message });
-      for (const { Reason } of outcome.Stopped) say(inOwnWords(Reason), { isProblem: true });
-      finish(outcome.Changed);
-    } catch (problem) {
-      fail(problem);
-      if (problem instanceof ApiError && problem.isOutcomeUnknown) [lost, hasLooked] = [sent, false];
-      if (problem instanceof ApiError && problem.status === CONFLICT) attempts += 1;
-    }
-    isRunning = false;
+  function release(planned: Api["ReleaseBody"], plan: Plan): void {
+    const body = { ...planned, Base: plan.Base, Message: fields.message || (planned.Rollback ? "" : proposal.title) };
+    const sent = { app, body, plan, newest };
+    let isReleased = true;
+    void writer.run({
+      seen: null, // the servers compare `Base`
+      async send(send) {
+        const outcome = await send<Api["ReleaseOutcomeObject"]>("PUT", "/v1/release/apply", {}, body).catch((problem) => {
+          if (problem instanceof ApiError && problem.status === CONFLICT) attempts += 1;
+          throw problem;
+        });
+        for (const { Reason } of outcome.Stopped) say(inOwnWords(Reason), { isProblem: true });
+        isReleased = outcome.Changed;
+      },
+      isMade: () => isMade(sent),
+      done: () => finish(isReleased),
+    });
   }
 
   function finish(isReleased: boolean): void {
@@ -57,19 +56,6 @@
     if (isReleased) done?.();
     close(isReleased);
   }
-
-  $effect(() => {
-    void pulse.beats;
-    if (!lost || isRunning) return;
-    let isCurrent = true;
-    const found = (wasMade: boolean) => {
-      if (!isCurrent) return;
-      hasLooked = true;
-      if (wasMade) (say(t("wasMade")), finish(true));
-    };
-    isMade(app, lost).then(found, () => {}); // the next beat tries again
-    return () => (isCurrent = false);
-  });
 </script>
 
 {#snippet course({ Action, Release, State, AfterApproval, Reason, Replaces, RollbackOf, Steps, Bake, Gaps: gaps }: Plan["Applications"][number])}
@@ -90,10 +76,10 @@
   {/if}
 {/snippet}
 
-<Dialog wide title="{proposal.app}: {proposal.title}" isBusy={isRunning} bind:open={() => true, (isOpen) => isOpen || close(false)}>
+<Dialog wide title="{proposal.app}: {proposal.title}" isBusy={writer.isRunning} bind:open={() => true, (isOpen) => isOpen || close(false)}>
   <div class="stack">
     <label class="field">{t("reason")}<input bind:value={fields.message} maxlength="1024" placeholder={proposal.title} /></label>
-    {#if refusal}<Notice kind="bad" title={t(!lost ? "refused" : hasLooked ? "notFound" : "outcomeUnknown")}>{refusal}</Notice>{/if}
+    <WriteProblem {writer} refused={t("refused")} />
     {#if isForced}<Notice kind="bad" title={t("forcedAbout")} />{/if}
     {#await planned}
       <p class="faint" role="status">{t("planning")}</p>
@@ -114,7 +100,7 @@
     <button class="button" onclick={() => finish(false)}>{t("cancel")}</button>
     {#await planned then { body, plan }}
       {#if proposal.body.Resume && plan.Stopped.length}<button class="button" onclick={() => (isForced = true)}>{t("force")}</button>{/if}
-      <button class="button main" disabled={isRunning || !plan.Changed} onclick={() => release(body, plan)}>{t(proposal.isRejection ? "reject" : proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
+      <button class="button main" disabled={writer.isRunning || !plan.Changed} onclick={() => release(body, plan)}>{t(proposal.isRejection ? "reject" : proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
     {:catch}
       {#await passesIfKept() then passes}{#if passes}<button class="button" onclick={() => (keepsOwn = true)}>{t("keepOwn")}</button>{/if}{/await}
     {/await}

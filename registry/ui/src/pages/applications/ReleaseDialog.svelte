@@ -1,13 +1,15 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { get, path, send } from "../../lib/api";
+  import { get, path } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
   import { problemText } from "../../lib/refusals";
   import { router } from "../../lib/router.svelte";
   import { moment } from "../../lib/shown";
-  import { attempt } from "../../lib/toasts.svelte";
+  import { say } from "../../lib/toasts.svelte";
+  import { Writer } from "../../lib/write.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
   import { nameOf } from "../timeline/entries";
   import Changes from "./Changes.svelte";
   import { difference, rolloutOf, type Release } from "./releases";
@@ -23,9 +25,13 @@
 
   const close = () => router.filter("release", "");
 
+  const shownNumber = untrack(() => number);
+  const read = async () => (await get<Release>(path("/v1/release/state", shownNumber))).value;
+  const writer = new Writer();
+
   /** An approval covers several applications, so a review shows the changes of all of them. */
   async function load() {
-    const { value: release } = await get<Release>(path("/v1/release/state", number));
+    const release = await read();
     const waiting = release.Applications.filter((each) => each.State === "waiting");
     const only = !waiting.length && release.Applications.some((each) => each.Application === app) ? app : "";
     const rollouts = await Promise.all(waiting.slice(0, LISTED_MAX).map(async (each) => (await rolloutOf(each.Application, release.Number)).value));
@@ -34,18 +40,26 @@
   }
   const loaded = load();
 
-  async function approve(): Promise<void> {
-    if (!(await attempt(() => send("PUT", path("/v1/release/approve", number), { reason: fields.comment || undefined }), t("approved", { number })))) return;
-    drop();
-    onApproved();
-    close();
+  function approve(apps: string[]): void {
+    void writer.run({
+      seen: null,
+      send: (send) => send("PUT", path("/v1/release/approve", shownNumber), { reason: fields.comment || undefined }),
+      isMade: async () => (await read()).Applications.every((each) => !apps.includes(each.Application) || each.ApprovedBy),
+      done() {
+        say(t("approved", { number: shownNumber }));
+        drop();
+        onApproved();
+        close();
+      },
+    });
   }
 </script>
 
-<Dialog wide title={t("numbered", { number })} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Dialog wide title={t("numbered", { number })} isBusy={writer.isRunning} bind:open={() => true, (isOpen) => isOpen || close()}>
   {#await loaded then { release, rollouts, approvable, changes }}
     {const requester = $derived(rollouts.find((each) => each.RequestedBy)?.RequestedBy)}
     <div class="stack">
+      <WriteProblem {writer} />
       <div>
         <p><strong>{release.Message || t("noMessage")}</strong></p>
         {#if requester}<p>{t("requestedBy", { name: requester })}</p>{/if}
@@ -91,7 +105,7 @@
     <button class="button" onclick={close}>{t("close")}</button>
     <!-- Only changes that were shown can be approved. -->
     {#await loaded.then(({ changes, approvable }) => changes.then(() => approvable)) then approvable}
-      {#if approvable.length}<button class="button main" onclick={(event) => event.detail < 2 && approve()}>{t("approve")}</button>{/if}
+      {#if approvable.length}<button class="button main" disabled={writer.isRunning} onclick={() => approve(approvable)}>{t("approve")}</button>{/if}
     {:catch}{""}{/await}
   {/snippet}
 </Dialog>

@@ -2,15 +2,17 @@
   import { untrack } from "svelte";
   import { createSubscriber } from "svelte/reactivity";
   import { guard } from "../../lib/access/guard";
-  import { path, send } from "../../lib/api";
+  import { path } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
+  import { Seen } from "../../lib/seen.svelte";
   import { duration } from "../../lib/shown";
-  import { attempt } from "../../lib/toasts.svelte";
+  import { Writer, type Write } from "../../lib/write.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
   import Gaps from "./Gaps.svelte";
-  import { changeDenial, rollbackDenial, undoing, type Proposal, type Rollout } from "./releases";
+  import { changeDenial, isPublished, rejectionDenial, rollbackDenial, rolloutOf, undoing, type Proposal, type Rollout } from "./releases";
   import State from "./State.svelte";
   import Steps from "./Steps.svelte";
   import { t } from "./words";
@@ -33,7 +35,28 @@
   let isPromoting = $state(false);
   const draft = untrack(() => new Draft(`promote/${app}/${number}`, { reason: "" }));
 
-  const steer = (verb: string, why = "") => send("PUT", path(`/v1/release/${verb}`, app), { reason: why || undefined, release: verb === "promote" ? number : undefined });
+  const writer = new Writer();
+
+  function pausing(): Write {
+    const [verb, { Application, Release, Paused }] = [toggle, rollout];
+    const read = async () => (await rolloutOf(Application)).value;
+    return {
+      // The request names no release, and must not stop or start another than the one that is shown.
+      seen: new Seen(rollout, read, (_, now) => now.Release === Release),
+      send: (send) => send("PUT", path(`/v1/release/${verb}`, Application)),
+      isMade: async () => (await read()).Paused !== Paused,
+    };
+  }
+
+  function promotion(): Write {
+    const { Application, Release } = rollout;
+    return {
+      seen: null,
+      send: (send) => send("PUT", path("/v1/release/promote", Application), { reason: draft.fields.reason || undefined, release: Release }),
+      isMade: async () => isPublished((await rolloutOf(Application, Release)).value.State),
+    };
+  }
+
   const takeBack = () => propose(undoing(app, rollout.Release, isWaiting));
 </script>
 
@@ -45,14 +68,14 @@
     <span class="row push">
       <button class={["button", { main: rollout.MayApprove }]} onclick={() => router.filter("release", number)}>{t(isWaiting ? "review" : "showChanges")}</button>
       {#if !isWaiting}
-        <!-- The second half of a double click on Pause must not resume. -->
-        <button class="button" {@attach guard(rollbackDenial(app))} onclick={(event) => event.detail < 2 && attempt(() => steer(toggle))}>{t(toggle)}</button>
+        <button class="button" {@attach guard(rollbackDenial(app))} onclick={() => writer.run(pausing())}>{t(toggle)}</button>
         <button class="button" {@attach guard(changeDenial(app))} onclick={() => (isPromoting = true)}>{t("promote")}</button>
       {/if}
-      <button class="button danger" {@attach guard(rollbackDenial(app))} onclick={takeBack}>{t(isWaiting ? "reject" : "rollBack")}</button>
+      <button class="button danger" {@attach guard(isWaiting ? rejectionDenial(app) : rollbackDenial(app))} onclick={takeBack}>{t(isWaiting ? "reject" : "rollBack")}</button>
     </span>
   </header>
   <div class="inside stack">
+    <WriteProblem {writer} />
     {#if rollout.Held}<Notice kind="warn" title={t("held")}>{rollout.Held}</Notice>{/if}
     <p>
       {#if isWaiting && rollout.RequestedBy}<strong>{t("requestedBy", { name: rollout.RequestedBy })}</strong>{/if}
@@ -62,7 +85,7 @@
     <Gaps gaps={rollout.Gaps} />
   </div>
 </section>
-<Confirm bind:open={isPromoting} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} {draft} run={() => steer("promote", draft.fields.reason)}>
+<Confirm bind:open={isPromoting} title="{t('promote')}: {t('numbered', { number })}" action={t("promote")} danger={false} {draft} write={promotion}>
   <div class="stack">
     <p>{t("promoteAbout", { app })}</p>
     <label class="field">{t("reason")}<input bind:value={draft.fields.reason} maxlength="500" /></label>

@@ -3,16 +3,21 @@
   import { guard } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
   import { withLineEndsOf } from "../../lib/value";
-  import { changeDenial, overriddenFor, textOf, valueDraft, type Proposal, type Setting } from "./releases";
+  import Notice from "../../parts/Notice.svelte";
+  import { changeDenial, overriddenFor, stampOf, textOf, valueDraft, type Proposal, type Setting } from "./releases";
   import { t } from "./words";
 
-  /** Edits a value as an override, or adds a value if there is no `setting`. `profiles` are those that the table shows. */
+  /**
+   * Edits a value as an override, or adds a value if there is no `setting`. `profiles` are those that the table shows.
+   * Create it again when the setting changes: an untouched form then has the new value, and a draft warns.
+   */
   const { app, profiles, setting, propose }: { app: string; profiles: string[]; setting?: Setting & { name: string }; propose: (proposal: Proposal) => void } = $props();
 
   const old = untrack(() => setting);
   const original = typeof old?.Value === "string" ? old.Value : "";
   // A text field turns every line end into LF. A text whose line ends cannot be restored is edited as JSON.
   const isText = typeof old?.Value === "string" && withLineEndsOf(original, original.replace(/\r\n?/g, "\n")) === original;
+  const stamp = old ? stampOf(old) : "";
 
   const draft = new Draft(untrack(() => valueDraft(app, profiles, old?.name)), {
     name: old?.name ?? "",
@@ -20,6 +25,7 @@
     type: !old || old.Masked || isText ? ("text" as const) : ("json" as const),
     isSecret: Boolean(old?.Masked),
     profile: (old && overriddenFor(old)) ?? untrack(() => profiles.at(-1)) ?? "",
+    base: stamp,
   });
   const { fields } = draft;
   const { name, value, type, isSecret, profile } = $derived(fields);
@@ -40,6 +46,9 @@
 
 <form class="stack" {onsubmit}>
   {#if !old}<label class="field">{t("name")}<input class="mono" bind:value={fields.name} required maxlength="512" /></label>{:else}<p class="mono faint small">{old.name} · {old.Key}</p>{/if}
+  {#if old && fields.base !== stamp}
+    <Notice kind="warn" title={t("changedMeanwhile")}>{t("changedMeanwhileAbout")} {#if !old.Masked}<code>{textOf(old.Value)}</code>{/if}</Notice>
+  {/if}
   {#if old?.Masked}<p class="faint">{t("secretAbout")}</p>{/if}
   <textarea class="mono" aria-label={t("value")} bind:value={fields.value} {onkeydown} required={isSecret} rows={Math.min(12, value.split("\n").length)} spellcheck="false" autocomplete="off"></textarea>
   <div class="row">

@@ -15,7 +15,7 @@
   $effect(() => (void release, files.reload()));
 
   async function save(file: string): Promise<void> {
-    const response = await request("GET", path("/v1/appconfig", app), { ...selection, file, masked: true });
+    const response = await request(path("/v1/appconfig", app), { ...selection, file, masked: true });
     download(file.slice(file.lastIndexOf("/") + 1), await response.bytes());
   }
 </script>

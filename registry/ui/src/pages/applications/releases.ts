@@ -1,7 +1,7 @@
 /** The client of `/v1/release/`, and the addresses of its pages. */
 
 import { writeDenial } from "../../lib/access/guard";
-import { get, path, request, type Query } from "../../lib/api";
+import { get, inquire, path, request, type Query } from "../../lib/api";
 import { router } from "../../lib/router.svelte";
 import type { Api } from "../../lib/schema";
 import { t } from "./words";
@@ -45,6 +45,7 @@ export const undoing = (app: string, number: number, isRejection = false): Propo
 
 /** Rights are rules for names of keys: see `registry/features/appconfig/tables/permissions.py`. */
 export const rollbackDenial = (app: string): string => writeDenial("key", `config/${app}/rollback`);
+export const rejectionDenial = (app: string): string => writeDenial("key", `approvals/${app}`) && rollbackDenial(app);
 export const changeDenial = (app: string): string => writeDenial("key", `config/${app}/`, "all");
 
 export const releaseAddress = (app: string, number: number): string => router.to("applications", app, { tab: "releases", release: String(number) });
@@ -57,6 +58,7 @@ export const releasesOf = (app: string) => get<Release[]>("/v1/release/list", { 
 /** What became of a release for an application; by default of its last release. */
 export const rolloutOf = (app: string, release?: number) => get<Rollout>(path("/v1/release/rollout", app), { release });
 
+export const isUnfinished = (state: Rollout["State"]): boolean => state === "waiting" || state === "running";
 export const isPublished = (state: Rollout["State"]): boolean => ["applied", "promoted", "untried"].includes(state);
 
 const { rawJSON } = JSON as { rawJSON?: (text: string) => unknown };
@@ -76,6 +78,9 @@ export interface Setting {
   Masked?: true;
 }
 
+/** Changes when a setting gets another value or source. */
+export const stampOf = ({ Key, Value }: Setting): string => textOf([Key, Value]);
+
 /** The profile of the override or secret that sets a value, with "" for all. Undefined if a file sets it. */
 export function overriddenFor({ Key }: Setting): string | undefined {
   const label = /^(?:override|secret \S+) \((.*)\)$/s.exec(Key)?.[1];
@@ -84,17 +89,16 @@ export function overriddenFor({ Key }: Setting): string | undefined {
 
 /** The merged values with their origins. Secrets stay on the servers. */
 export async function settingsOf(app: string, query: Query): Promise<{ settings: [string, Setting][]; digest: string | null; release: number }> {
-  const response = await request("GET", path("/v1/appconfig", app), { ...query, masked: true, origins: true });
+  const response = await request(path("/v1/appconfig", app), { ...query, masked: true, origins: true });
   return { settings: Object.entries(await exactly<Record<string, Setting>>(response)), ...versionOf(response) };
 }
 
 export const versionOf = ({ headers }: Response) => ({ digest: headers.get("X-Registry-Digest"), release: Number(headers.get("X-Registry-Release")) });
 
 export const difference = (number: number, app: string) =>
-  request("GET", path("/v1/release/diff", String(number)), { app: app || undefined }).then(exactly<Api["ReleaseComparisonObject"]>);
+  request(path("/v1/release/diff", String(number)), { app: app || undefined }).then(exactly<Api["ReleaseComparisonObject"]>);
 
-export const planOf = (body: Api["ReleaseBody"]): Promise<Plan> =>
-  request("PUT", "/v1/release/plan", {}, { body: JSON.stringify(body), headers: { "Content-Type": "application/json" } }).then(exactly<Plan>);
+export const planOf = (body: Api["ReleaseBody"]): Promise<Plan> => inquire("/v1/release/plan", body).then(exactly<Plan>);
 
 /**
  * Plans a request, and returns it as it must be sent. A rollback names the shown release only if it
@@ -113,21 +117,6 @@ export async function plannedFor(body: Api["ReleaseBody"], undoes?: number): Pro
   }
 }
 
-/** A plan that was sent to `apply`. `newest` is the last release before it. */
-export interface Sent {
-  plan: Plan;
-  message: string;
-  newest: number;
-}
-
-/** Looks whether a plan has been carried out, after the answer to its `apply` was lost. */
-export async function isMade(app: string, { plan, message, newest }: Sent): Promise<boolean> {
-  const { value: releases } = await releasesOf(app);
-  const isEnded = ({ Applications }: Release) => Applications.some((each) => each.Application === app && (each.State === "aborted" || each.Withdrawn));
-  if (plan.Undoes) return releases.some((each) => each.Number === plan.Undoes && isEnded(each));
-  return releases.some((each) => each.Number > newest && (!message || each.Message === message));
-}
-
 export const overridesOf = async (app: string): Promise<{ value: Override[] }> => ({
-  value: await request("GET", path("/v1/release/overrides", app)).then(exactly<Override[]>),
+  value: await request(path("/v1/release/overrides", app)).then(exactly<Override[]>),
 });

@@ -3,11 +3,13 @@
   import { get } from "../../lib/api";
   import { Latest } from "../../lib/connection.svelte";
   import { askEngine, downAbout } from "../../lib/log";
+  import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
+  import { follow } from "../../lib/stream.svelte";
   import Denied from "../../parts/access/Denied.svelte";
   import Notice from "../../parts/Notice.svelte";
   import Engine from "./Engine.svelte";
-  import type { Member } from "./member";
+  import { readMembers } from "./member";
   import Members from "./Members.svelte";
   import Plot from "./Plot.svelte";
   import Servers from "./Servers.svelte";
@@ -15,15 +17,16 @@
   import { t } from "./words";
 
   /** The servers, their replication lag, and the gossip members. */
-  const SAMPLE_MS = 2000;
+  const SAMPLE_MS = 1500;
   const MEMBERS_MS = 10_000;
   /** Half an hour. */
-  const SAMPLES_MAX = 900;
+  const SAMPLES_MAX = 1200;
 
   const isHome = $derived(router.place.datacenter === agent.datacenter);
 
-  const askMembers = async () => (await get<Member[] | null>("/v1/agent/members")).value ?? [];
-  const members = new Latest(askMembers, MEMBERS_MS);
+  // The catalog follows gossip only while there is a leader, so the list is also loaded by time.
+  const members = new Reloaded(async () => ({ value: await readMembers() }), MEMBERS_MS);
+  follow({ nodes: "node-summaries" }, { index: "now", onConnect: members.reload, onChange: members.reload });
 
   const log = new Latest((signal) => askEngine({ signal }), SAMPLE_MS);
 
@@ -60,6 +63,6 @@
   {#if !isHome}
     <Notice kind="warn" title={t("members")}>{t("membersElsewhere", { datacenter: router.place.datacenter })}</Notice>
   {:else if members.value?.length}
-    <Members members={members.value} onChange={async () => void (members.value = await askMembers())} />
+    <Members members={members.value} onChange={members.reload} />
   {/if}
 </div>

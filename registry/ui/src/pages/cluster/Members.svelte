@@ -1,16 +1,18 @@
 <script lang="ts">
   import { guard, writeDenial } from "../../lib/access/guard";
   import { agent } from "../../lib/agent.svelte";
-  import { path, send } from "../../lib/api";
+  import { path } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
+  import { Seen } from "../../lib/seen.svelte";
   import { collator } from "../../lib/shown";
+  import type { Write } from "../../lib/write.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import LongList from "../../parts/LongList.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import { statusOf, type Member } from "./member";
+  import { readMembers, statusOf, type Member } from "./member";
   import { t } from "./words";
 
-  const { members, onChange }: { members: Member[]; onChange: () => Promise<void> } = $props();
+  const { members, onChange }: { members: Member[]; onChange: () => void } = $props();
 
   const text = $derived(router.place.query.get("filter") ?? "");
   const ORDER = ["failed", "leaving", "alive", "left"];
@@ -34,11 +36,27 @@
     Object.entries(Tags).map(([name, value]) => `${name}=${value}`).join("  ");
 
   let leaver = $state("");
-  let isAsking = $state(false);
+  /** The status of the member to remove. It may have come back since the page showed it. */
+  let seen = $state.raw<Seen<ReturnType<typeof statusOf>>>();
 
-  async function remove(): Promise<void> {
-    await send("PUT", path("/v1/agent/force-leave", leaver));
-    await onChange();
+  async function readStatus(name: string) {
+    const member = (await readMembers()).find(({ Name }) => Name === name);
+    return member ? statusOf(member) : "left";
+  }
+
+  function ask({ Name }: Member): void {
+    leaver = Name;
+    seen = new Seen("failed", () => readStatus(Name), (before, now) => now === before || now !== "alive");
+  }
+
+  function remove(): Write {
+    const name = leaver;
+    return {
+      seen: seen!,
+      send: (send) => send("PUT", path("/v1/agent/force-leave", name)),
+      isMade: async () => (await readStatus(name)) === "left",
+      done: onChange,
+    };
   }
 </script>
 
@@ -59,7 +77,7 @@
           <span class="role">{member.Tags["role"] === "consul" ? t("server") : t("client")}</span>
           <code class="tags cut faint" title={tagsOf(member).replaceAll("  ", "\n")}>{tagsOf(member)}</code>
           {#if status === "failed"}
-            <button class="button danger" {@attach guard(writeDenial("operator"))} onclick={() => ((leaver = member.Name), (isAsking = true))}>{t("leave")}</button>
+            <button class="button danger" {@attach guard(writeDenial("operator"))} onclick={() => ask(member)}>{t("leave")}</button>
           {/if}
         </div>
       {/snippet}
@@ -68,7 +86,8 @@
     <Notice title={t("nothing")}>{t("nothingAbout")}</Notice>
   {/if}
 </section>
-<Confirm bind:open={isAsking} title={t("leaveAsk", { name: leaver })} action={t("leave")} done={t("leftNow", { name: leaver })} run={remove}>
+<Confirm bind:open={() => !!seen, (isOpen) => isOpen || (seen = undefined)} title={t("leaveAsk", { name: leaver })} action={t("leave")} done={t("leftNow", { name: leaver })} write={remove}>
+  {#if seen?.value === "alive"}<p><strong>{t("isBack", { name: leaver })}</strong></p>{/if}
   <p>{t("leaveAbout")}</p>
 </Confirm>
 

@@ -1,7 +1,10 @@
+import { get } from "../../lib/api";
 import type { Api } from "../../lib/schema";
 
 /** A member of the gossip pool. */
 export type Member = Api["MemberObject"];
+
+export const readMembers = async (): Promise<Member[]> => (await get<Member[] | null>("/v1/agent/members")).value ?? [];
 
 const STATUSES = ["failed", "alive", "leaving", "left", "failed"] as const;
 

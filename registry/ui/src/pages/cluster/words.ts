@@ -46,6 +46,10 @@ export const t = words(
     leftNow: "{name} was removed",
     datacenters: "Datacenters",
     here: "shown",
+    formerLeader: "Last known leader",
+    unknown: "Unknown",
+    lastReport: "This is the last report. It may no longer be true.",
+    isBack: "{name} is alive again.",
   },
   {
     title: "集群",
@@ -91,5 +95,9 @@ export const t = words(
     leftNow: "已移除 {name}",
     datacenters: "数据中心",
     here: "当前",
+    formerLeader: "最后已知的领导者",
+    unknown: "未知",
+    lastReport: "这是最后一次报告，可能已过时。",
+    isBack: "{name} 已恢复在线。",
   },
 );

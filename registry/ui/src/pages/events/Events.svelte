@@ -24,7 +24,7 @@
   const WAIT = "5m";
   const events: Latest<Events> = new Latest(async (signal, last) => {
     const query = last && { index: last.index, wait: WAIT };
-    const response = await request("GET", "/v1/event/list", query, { signal });
+    const response = await request("/v1/event/list", query, { signal });
     const list: UserEvent[] = await response.json();
     if (!events.value) for (const event of list) old.add(event.ID);
     return { list, index: response.headers.get("X-Consul-Index") ?? "" };

@@ -1,9 +1,14 @@
 <script lang="ts">
   import { guard, writeDenial } from "../../lib/access/guard";
-  import { path, send } from "../../lib/api";
+  import { agent } from "../../lib/agent.svelte";
+  import { get, path } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
-  import { attempt } from "../../lib/toasts.svelte";
+  import { router } from "../../lib/router.svelte";
+  import { say } from "../../lib/toasts.svelte";
+  import { randomId, Writer } from "../../lib/write.svelte";
   import Dialog from "../../parts/Dialog.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
+  import type { UserEvent } from "./event";
   import { t } from "./words";
 
   let { open = $bindable(false) }: { open?: boolean } = $props();
@@ -12,26 +17,34 @@
   const { name, payload, node, service, tag } = $derived(fields);
   /** A filter that came back with the draft must be visible. */
   const hadFilter = Boolean(fields.node || fields.service);
-  let isFiring = $state(false);
+  const writer = new Writer();
 
   function finish(): void {
     drop();
     open = false;
   }
 
-  async function fire(event: SubmitEvent): Promise<void> {
+  function fire(event: SubmitEvent): void {
     event.preventDefault();
-    if (isFiring) return;
-    isFiring = true;
-    const query = { node: node || undefined, service: service || undefined, tag: (service && tag) || undefined };
-    const sent = () => send("PUT", path("/v1/event/fire", name.trim()), query, new TextEncoder().encode(payload));
-    if (await attempt(sent, t("fired", { name }))) finish();
-    isFiring = false;
+    const query = { id: randomId(), node: node || undefined, service: service || undefined, tag: (service && tag) || undefined };
+    const fired = name.trim();
+    // An agent lists only the events that are meant for it.
+    const isListed = !node && !service && router.place.datacenter === agent.datacenter;
+    void writer.run({
+      seen: null,
+      send: (send) => send("PUT", path("/v1/event/fire", fired), query, new TextEncoder().encode(payload)),
+      async isMade() {
+        const { value } = await get<UserEvent[]>("/v1/event/list", { name: fired });
+        return value.some(({ ID }) => ID === query.id) || (isListed ? false : undefined);
+      },
+      done: () => (say(t("fired", { name: fired })), finish()),
+    });
   }
 </script>
 
-<Dialog bind:open title={t("fire")} isBusy={isFiring}>
+<Dialog bind:open title={t("fire")} isBusy={writer.isRunning}>
   <form id="fire" onsubmit={fire}>
+    <WriteProblem {writer} />
     <label>{t("name")}<input required bind:value={fields.name} autocomplete="off" /></label>
     <label>{t("payload")}<textarea rows="3" class="mono" bind:value={fields.payload} placeholder={t("payloadAbout")}></textarea></label>
     <details open={hadFilter}>
@@ -43,7 +56,7 @@
   </form>
   {#snippet actions()}
     <button class="button" onclick={finish}>{t("cancel")}</button>
-    <button class="button main" form="fire" {@attach guard(name && writeDenial("event", name))}>{t("fireIt")}</button>
+    <button class="button main" form="fire" disabled={writer.isRunning} {@attach guard(name && writeDenial("event", name))}>{t("fireIt")}</button>
   {/snippet}
 </Dialog>
 

@@ -19,7 +19,7 @@
   import { bytesOf, FORMATS, formatOf, textOf, type Format } from "../../lib/value";
 
   /** Edits a text value. Unsaved changes are kept as a draft. */
-  const { name, entry, reload }: { name: string; entry: Entry | null; reload: () => Promise<void> } = $props();
+  const { name, entry }: { name: string; entry: Entry | null } = $props();
 
   const own = words(
     {
@@ -111,12 +111,13 @@
   }
 
   const denial = $derived(writeDenial("key", name));
+  const isReady = $derived(isChanged || !entry);
 
   function onkeydown(event: KeyboardEvent): void {
     if (event.key.toLowerCase() !== "s" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
     if (denial) explainDenial(denial);
-    else isReviewed ||= isChanged || !entry;
+    else isReviewed ||= isReady;
   }
 
   function onbeforeunload(event: BeforeUnloadEvent): void {
@@ -154,7 +155,7 @@
     <span class="row push">
       {#if isChanged}<button class="button bare" onclick={finish}>{own("discard")}</button>
       {:else}<button class="button bare" onclick={leave}>{own("back")}</button>{/if}
-      <button class="button main" disabled={!denial && ((!isChanged && !!entry) || !/^\d+$/.test(flags))} {@attach guard(denial)} onclick={() => (isReviewed = true)}>{own("review")}</button>
+      <button class="button main" disabled={!denial && (!isReady || !/^\d+$/.test(flags))} {@attach guard(denial)} onclick={() => (isReviewed = true)}>{own("review")}</button>
     </span>
   </header>
   <Code bind:this={code} {text} {format} label={own("value")} onEdit={(edited) => (text = edited)} onProblem={(found) => (problem = found)} />
@@ -166,7 +167,7 @@
 </section>
 
 {#if isReviewed}
-  <Review {name} {entry} {base} flags={ownFlags()} {format} {problem} {reload} bind:text close={() => (isReviewed = false)} {finish} />
+  <Review {name} {entry} {base} flags={ownFlags()} {format} {problem} bind:text close={() => (isReviewed = false)} {finish} />
 {/if}
 
 <style>

@@ -3,8 +3,7 @@
   import { folderDenial, guard, writeDenial } from "../../lib/access/guard";
   import { offer, type Action } from "../../lib/actions.svelte";
   import { router } from "../../lib/router.svelte";
-  import { bytes } from "../../lib/shown";
-  import { attempt } from "../../lib/toasts.svelte";
+  import { attempt, say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import Denied from "../../parts/access/Denied.svelte";
   import Empty from "../../parts/access/Empty.svelte";
@@ -22,11 +21,11 @@
   import NewKey from "./NewKey.svelte";
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
-  import { Previews } from "./previews.svelte";
-  import { readBelow, type Entry } from "./store";
+  import { previewOf, Previews } from "./previews.svelte";
+  import { readBelow } from "./store";
   import Transfer from "./Transfer.svelte";
   import type { Tree } from "./tree.svelte";
-  import { bytesOf, download, textOf } from "../../lib/value";
+  import { download } from "../../lib/value";
   import { t } from "./words";
 
   /** The contents and actions of a folder. */
@@ -46,6 +45,7 @@
       inIt: "Contents of {name}",
       drafts: "You have not saved these keys yet",
       empty: "This folder is empty",
+      store: "the keys",
     },
     {
       newKey: "新建键",
@@ -60,11 +60,11 @@
       inIt: "{name} 中的内容",
       drafts: "以下键尚未保存",
       empty: "此文件夹为空",
+      store: "所有键",
     },
   );
 
   const MARK_MS = 1600;
-  const SHOWN_CHARACTERS = 160;
 
   const names = $derived([...(tree.folders.get(name) ?? [])]);
   const drafts = $derived(draftsBelow(name));
@@ -72,27 +72,22 @@
   const timeline = keyFeed(() => name);
   const changed = new SvelteMap<string, true>();
 
-  let dialog = $state<"" | "new" | "import" | "copy" | "move" | "delete">("");
+  let dialog = $state<"" | "new" | "import" | "copy" | "move" | "delete">(router.place.query.has("new") ? "new" : "");
 
   onChange((key) => {
-    if (key === null || parentOf(key) !== name) return;
     void previews.refresh(key);
+    if (key === null || parentOf(key) !== name) return;
     changed.set(key, true);
     setTimeout(() => changed.delete(key), MARK_MS);
   });
 
-  function shown(entry: Entry): string {
-    if (!entry.Value) return t("empty");
-    const value = bytesOf(entry.Value);
-    return textOf(value)?.slice(0, SHOWN_CHARACTERS) ?? t("binary", { size: bytes(value.length) });
-  }
-
   /** Downloads the folder in the format of `registry kv export`. */
   async function save(): Promise<void> {
     const entries = await readBelow(name);
-    const list = entries.map(({ Key: key, Flags: flags, Value }) => ({ key, flags, value: Value ?? "" }));
+    const list = entries.map(({ Key: key, KeyBase64: key_base64, Flags: flags, Value }) => ({ key, key_base64, flags, value: Value ?? "" }));
     const text = JSON.stringify(list, null, 2).replace(/"flags": "(\d+)"/g, '"flags": $1');
     download(`${name.replace(/\/$/, "").replaceAll("/", "-") || "keys"}.json`, text);
+    if (folderDenial(name)) say(t("leftOut", { name: name || own("store") }), { isProblem: true });
   }
 
   const ofFolder = $derived(writeDenial("key", name, "some"));
@@ -136,7 +131,7 @@
           <Icon name={isFolder(each) ? "folder" : "file"} />
           <strong class="cut">{lastPart(each)}</strong>
           {#if entry}
-            <code class={["cut", { faint: !entry.Value }]}>{shown(entry)}</code>
+            <code class={["cut", { faint: !entry.Value }]}>{previewOf(entry.Value)}</code>
             <small class="faint"><Ago index={entry.ModifyIndex} /></small>
           {/if}
         </a>
@@ -154,7 +149,7 @@
 {/if}
 <Section feed={timeline} />
 
-{#if dialog === "new"}<NewKey folder={name} close={() => (dialog = "")} />{/if}
+{#if dialog === "new"}<NewKey folder={name} close={() => ((dialog = ""), router.filter("new", ""))} />{/if}
 {#if dialog === "import"}<Import folder={name} close={() => (dialog = "")} />{/if}
 {#if dialog === "copy" || dialog === "move"}<Transfer {name} isMove={dialog === "move"} close={() => (dialog = "")} />{/if}
 {#if dialog === "delete"}<FolderDeletion {name} close={() => (dialog = "")} />{/if}

@@ -4,6 +4,7 @@
   import { router } from "../../lib/router.svelte";
   import { Seen } from "../../lib/seen.svelte";
   import { words } from "../../lib/words";
+  import type { Write } from "../../lib/write.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
   import { written } from "./live.svelte";
@@ -31,18 +32,23 @@
   const SHOWN_MAX = 20;
 
   type Versions = Map<string, number>;
-  const read = () => versionsBelow(name);
-  const counted = untrack(read).then((versions) => new Seen(versions, read));
+  const folder = untrack(() => name);
+  const read = () => versionsBelow(folder);
   const writtenSince = (before: Versions, now: Versions): string[] => [...now.keys()].filter((key) => now.get(key) !== before.get(key));
+  const counted = untrack(read).then((versions) => new Seen(versions, read, (before, now) => !writtenSince(before, now).length));
 
-  async function run(): Promise<void> {
-    await (await counted).write(async (seen) => !writtenSince(seen, await read()).length && remove(name, "all"));
-    written(null, false);
-    router.go(placeOf(parentOf(name)));
-  }
+  const write = (): Write => ({
+    seen: { isCurrent: async () => (await counted).isCurrent() },
+    send: (send) => remove(send, folder, "all"),
+    isMade: async () => !(await read()).size,
+    done() {
+      written(null, false);
+      router.go(placeOf(parentOf(folder)));
+    },
+  });
 </script>
 
-<Confirm title={t("deleteName", { name })} action={t("delete")} done={t("deleted", { name })} {run} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Confirm title={t("deleteName", { name })} action={t("delete")} done={t("deleted", { name })} {write} bind:open={() => true, (isOpen) => isOpen || close()}>
   {#await counted}
     {own("counting")}
   {:then seen}

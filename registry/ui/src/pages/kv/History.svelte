@@ -3,18 +3,18 @@
   import { guard, writeDenial } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
   import { problemText } from "../../lib/refusals";
-  import { Seen } from "../../lib/seen.svelte";
+  import type { Seen } from "../../lib/seen.svelte";
   import { moment } from "../../lib/shown";
   import { words } from "../../lib/words";
+  import type { Write } from "../../lib/write.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Notice from "../../parts/Notice.svelte";
-  import Difference from "../../parts/code/Difference.svelte";
-  import { authorOf, historyOf, restore, type Version } from "./history";
+  import Comparison from "./Comparison.svelte";
+  import { authorOf, historyOf, restoration, type Version } from "./history";
   import { written } from "./live.svelte";
-  import { read, type Entry } from "./store";
+  import { seenKey, type Entry } from "./store";
   import TheirChange from "./TheirChange.svelte";
-  import { bytesOf, formatOf, textOf } from "../../lib/value";
   import { t } from "./words";
 
   /** Lists the versions of a key, shows what each has changed, and restores one. */
@@ -25,12 +25,10 @@
       title: "History",
       now: "now",
       unknown: "unknown time",
-      same: "Both versions have the same value",
       restore: "Restore this version",
       restoreAbout: "The key gets the value and flags of this version. The current value stays in the history.",
       restored: "Restored",
       differs: "Changes in this version",
-      binary: "This version is not text",
       failed: "The history could not be loaded",
       erased: "A value was erased",
       hidden: "Earlier values need the right to write this key",
@@ -43,12 +41,10 @@
       title: "历史",
       now: "当前",
       unknown: "时间未知",
-      same: "两个版本的值相同",
       restore: "恢复此版本",
       restoreAbout: "该键将恢复为此版本的值和标志。当前值会保留在历史中。",
       restored: "已恢复",
       differs: "此版本的更改",
-      binary: "此版本不是文本",
       failed: "无法加载历史",
       erased: "有一个值已被清除",
       hidden: "查看历史值需要此键的写权限",
@@ -62,6 +58,7 @@
   const index = $derived(entry?.ModifyIndex ?? 0);
   /** The key as it was when the user asked to restore it. */
   let seen = $state.raw<Seen<Entry | null>>();
+  let wanted: Version | undefined;
   let versions = $state.raw<Version[]>([]);
   let isKept = $state(true);
   let problem = $state("");
@@ -84,26 +81,21 @@
   const version = $derived(versions.find((each) => each.Index === chosen) ?? versions[0]);
   const compared = $derived(versions.find((each) => each.Index === other) ?? versions[version ? versions.indexOf(version) + 1 : 0]);
   const titleOf = (each: Version) => [each.Time ? moment(Date.parse(each.Time)) : own("unknown"), authorOf(each), each.Reason].filter(Boolean).join(" · ");
-  const textIn = (each: Version | undefined) => (each?.Value ? textOf(bytesOf(each.Value)) : "");
-  const before = $derived(textIn(compared));
-  const after = $derived(textIn(version));
 
   function ask(): void {
+    wanted = version;
     chosen = version!.Index;
-    seen = new Seen(entry, () => read(name));
+    seen = seenKey(name, entry);
     isAsking = true;
   }
 
-  async function run(): Promise<void> {
-    // A rollback has no check-and-set, so look for another user's change just before it.
-    await seen!.write(async (shown) => {
-      if ((await read(name))?.ModifyIndex !== shown?.ModifyIndex) return false;
-      await restore(name, chosen, draft.fields.reason);
-      return true;
-    });
-    chosen = other = 0;
-    written(name);
-  }
+  const write = (): Write => ({
+    ...restoration(wanted!, seen!, draft.fields.reason),
+    done() {
+      chosen = other = 0;
+      written(wanted!.Key);
+    },
+  });
 </script>
 
 {#if problem}<Notice kind="bad" title={own("failed")}>{problem}</Notice>{/if}
@@ -139,12 +131,10 @@
       </header>
       {#if version.Erased || compared?.Erased}<p class="faint">{own("erased")}</p>
       {:else if version.Hidden || compared?.Hidden}<p class="faint">{own("hidden")}</p>
-      {:else if before === null || after === null}<p class="faint">{own("binary")}</p>
-      {:else if before === after}<p class="faint">{own("same")}</p>
-      {:else}<Difference {before} {after} format={formatOf(name, after)} label={own("differs")} />{/if}
+      {:else}<Comparison {name} before={compared} after={version} label={own("differs")} />{/if}
     </div>
   </section>
-  <Confirm bind:open={isAsking} title={own("restore")} action={own("restore")} done={own("restored")} {draft} {run}>
+  <Confirm bind:open={isAsking} title={own("restore")} action={own("restore")} done={own("restored")} {draft} {write}>
     <div class="stack">
       {#if seen}<TheirChange {seen} />{/if}
       <p>{own("restoreAbout")}</p>

@@ -8,7 +8,7 @@
   import Notice from "../../parts/Notice.svelte";
   import Apply from "./Apply.svelte";
   import { compared, type Change } from "./changes";
-  import { isExport, keysOf, keysOfFiles } from "./importing";
+  import { isExport, isHidden, keysOf, keysOfFiles, pathOf } from "./importing";
   import { asFolder } from "./names";
 
   /** Imports keys from files, after a preview. */
@@ -31,6 +31,8 @@
       twice: "It has two different values for {key}.",
       notText: "It is not UTF-8 text. Save it as UTF-8.",
       none: "It has no keys. Choose an exported file or a JSON object.",
+      hidden: "{n} hidden {n|file is|files are} left out",
+      hiddenAbout: "To import a hidden file, choose it under “Files”.",
     },
     {
       title: "导入",
@@ -48,16 +50,22 @@
       twice: "其中 {key} 有两个不同的值。",
       notText: "该文件不是 UTF-8 文本。请以 UTF-8 保存。",
       none: "其中没有键。请选择导出的文件或 JSON 对象。",
+      hidden: "已略过 {n} 个隐藏文件",
+      hiddenAbout: "如需导入隐藏文件，请在“文件”中选择它。",
     },
   );
 
   const KINDS = ["json", "files", "directory"] as const;
+  const HIDDEN_MAX = 5;
 
   let kind = $state<(typeof KINDS)[number]>("json");
   let files = $state.raw<File[]>([]);
   let below = $state(untrack(() => folder));
   let changes = $state.raw<Change[]>();
   let problem = $state("");
+  /** Counts the previews, so that a slow one does not replace a later one. */
+  let previews = 0;
+  const hidden = $derived(files.filter(isHidden).map(pathOf));
 
   async function choose(event: Event & { currentTarget: HTMLInputElement }): Promise<void> {
     files = [...(event.currentTarget.files ?? [])];
@@ -73,27 +81,30 @@
   }
 
   async function plan(): Promise<void> {
+    const preview = ++previews;
     changes = undefined;
     problem = "";
     below = asFolder(below);
     if (!files.length) return;
     try {
-      const wanted = kind === "json" ? keysOf(await content(), below) : await keysOfFiles(files, below);
+      const json = kind === "json" && (await content());
+      const wanted = json ? keysOf(json, below) : await keysOfFiles(files, below);
       if (!wanted.length) throw new Error(t("none"));
       const last = new Map(wanted.map((each) => [each.key, each]));
       const twice = wanted.find((each) => last.get(each.key)!.value !== each.value);
-      if (twice) throw new Error(t("twice", { key: twice.key }));
-      changes = await compared([...last.values()]);
+      // In an export the last value wins, as for `registry kv import`.
+      if (twice && !(json && isExport(json))) throw new Error(t("twice", { key: twice.key }));
+      const found = await compared([...last.values()]);
+      if (preview === previews) changes = found;
     } catch (failure) {
-      problem = problemText(failure);
+      if (preview === previews) problem = problemText(failure);
     }
   }
 
   function start(chosen: typeof kind): void {
     kind = chosen;
     files = [];
-    changes = undefined;
-    problem = "";
+    void plan();
   }
 </script>
 
@@ -110,6 +121,12 @@
     {/key}
     {#if files.length}
       <label class="below">{t("below")}<input class="mono" bind:value={below} onchange={plan} spellcheck="false" /></label>
+    {/if}
+    {#if hidden.length}
+      <Notice kind="warn" title={t("hidden", { n: hidden.length })}>
+        <p class="mono">{hidden.slice(0, HIDDEN_MAX).join(", ")}{hidden.length > HIDDEN_MAX ? ", …" : ""}</p>
+        <p>{t("hiddenAbout")}</p>
+      </Notice>
     {/if}
     {#if problem}<Notice kind="bad" title={t("failed")}>{problem}</Notice>{/if}
     {#if changes}{#key changes}<Apply {changes} action={t("go")} />{/key}{/if}

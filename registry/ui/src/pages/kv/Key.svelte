@@ -12,7 +12,7 @@
   import Edit from "./Edit.svelte";
   import History from "./History.svelte";
   import { onChange } from "./live.svelte";
-  import { lastPart } from "./names";
+  import { lastPart, parentOf } from "./names";
   import Path from "./Path.svelte";
   import { placeOf } from "./places";
   import { has } from "./plugins";
@@ -40,8 +40,9 @@
     },
   );
 
-  /** The suffix of key URLs in Consul's UI. */
+  /** The ends of the URLs of Consul's UI for editing a key, and for a new key in a folder. */
   const EDIT = "/edit";
+  const CREATE = "create";
 
   /** null if the key does not exist. */
   let entry = $state.raw<Entry | null>();
@@ -66,6 +67,7 @@
       if (!found && !isEditing && name.endsWith(EDIT)) {
         return router.go(placeOf(name.slice(0, -EDIT.length), { edit: "1" }), { replace: true });
       }
+      if (!found && !isEditing && entry === undefined && lastPart(name) === CREATE) return router.go(placeOf(parentOf(name), { new: "1" }), { replace: true });
       if (entry === undefined || found?.ModifyIndex !== entry?.ModifyIndex || found?.Value !== entry?.Value) entry = found;
       if (isOwn || !seen) seen = found ?? undefined;
       problem = denial = "";
@@ -91,7 +93,7 @@
 {/if}
 {#if entry !== undefined}
   {#if isEditing && isText}
-    <Edit {name} {entry} reload={load} />
+    <Edit {name} {entry} />
   {:else if entry}
     <Reading {entry} {change} seen={seen ?? entry} take={() => (seen = entry ?? undefined)} {edit} />
   {:else}

@@ -36,7 +36,7 @@
   // The active row may appear later, when its folder has loaded.
   const isThere = $derived(at >= 0);
   $effect(() => {
-    void isThere;
+    void [name, isThere];
     untrack(() => show(at));
   });
 

@@ -3,10 +3,9 @@
   import { ago } from "../../lib/shown";
   import { words } from "../../lib/words";
   import Notice from "../../parts/Notice.svelte";
-  import Difference from "../../parts/code/Difference.svelte";
+  import Comparison from "./Comparison.svelte";
   import { KeyDraft } from "./drafts";
   import type { Entry } from "./store";
-  import { bytesOf, formatOf, textOf } from "../../lib/value";
 
   /** Notices about a key: an unsaved draft, or a change by another user. */
   const { seen, entry, edit, take }: {
@@ -45,7 +44,6 @@
   // An editor that this view replaces stores its last keystrokes only while it unmounts.
   onMount(() => void (draft = place.read()));
   let isShown = $state(false);
-  const textIn = (each: Entry) => textOf(bytesOf(each.Value)) ?? "";
 
   function drop(): void {
     place.drop();
@@ -70,7 +68,7 @@
   </Notice>
   {#if isShown}
     <div class="card">
-      <Difference before={textIn(seen)} after={textIn(entry)} format={formatOf(entry.Key, textIn(entry))} label={t("label")} />
+      <Comparison name={entry.Key} before={seen} after={entry} label={t("label")} />
     </div>
   {/if}
 {/if}

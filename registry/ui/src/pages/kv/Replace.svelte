@@ -2,10 +2,11 @@
   import { untrack } from "svelte";
   import { bytes } from "../../lib/shown";
   import { words } from "../../lib/words";
+  import type { Write } from "../../lib/write.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import { written } from "./live.svelte";
   import { lastPart } from "./names";
-  import { seenKey, write, type Entry } from "./store";
+  import { replacement, seenKey, type Entry } from "./store";
   import TheirChange from "./TheirChange.svelte";
   import { bytesOf } from "../../lib/value";
 
@@ -19,7 +20,6 @@
       sizes: "{before} are replaced by {after}",
       action: "Replace",
       done: "Saved",
-      none: "Choose a file first",
     },
     {
       title: "用文件替换 {name}",
@@ -27,24 +27,22 @@
       sizes: "{before} 将被替换为 {after}",
       action: "替换",
       done: "已保存",
-      none: "请先选择文件",
     },
   );
 
   let files = $state<FileList>();
   const file = $derived(files?.[0]);
-  const seen = untrack(() => seenKey(entry));
+  const seen = untrack(() => seenKey(entry.Key, entry));
   const size = $derived(bytesOf(seen.value?.Value ?? null).length);
 
-  async function run(): Promise<void> {
-    if (!file) throw new Error(t("none"));
-    const value = new Uint8Array(await file.arrayBuffer());
-    await seen.write((shown) => write(entry.Key, value, { cas: shown?.ModifyIndex ?? 0, flags: (shown ?? entry).Flags }));
-    written(entry.Key);
+  function write(): Write {
+    const { Key, Flags } = seen.value ?? entry;
+    const content = file!.arrayBuffer().then((buffer) => new Uint8Array(buffer));
+    return { ...replacement(Key, seen, content, Flags), done: () => written(Key) };
   }
 </script>
 
-<Confirm title={t("title", { name: lastPart(entry.Key) })} action={t("action")} done={t("done")} {run} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Confirm title={t("title", { name: lastPart(entry.Key) })} action={t("action")} done={t("done")} disabled={!file} {write} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
     <TheirChange {seen} />
     <label>{t("file")} <input type="file" bind:files /></label>

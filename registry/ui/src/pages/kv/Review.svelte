@@ -1,15 +1,16 @@
 <script lang="ts">
   import { untrack } from "svelte";
   import { Draft } from "../../lib/draft.svelte";
-  import { problemText } from "../../lib/refusals";
-  import { inPlace, say } from "../../lib/toasts.svelte";
+  import { say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
+  import { Writer } from "../../lib/write.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
   import type { LineProblem } from "../../parts/code/mistakes";
   import Difference from "../../parts/code/Difference.svelte";
   import { written } from "./live.svelte";
-  import { write, type Entry } from "./store";
+  import { replacement, seenKey, type Entry } from "./store";
   import { bytesOf, encoded, textOf, type Format } from "../../lib/value";
   import { t } from "./words";
 
@@ -17,7 +18,7 @@
    * Shows the difference and saves with check-and-set. After a conflict it shows the newer version,
    * and the user decides again.
    */
-  let { text = $bindable(), name, entry, base, flags, format, problem, reload, close, finish }: {
+  let { text = $bindable(), name, entry, base, flags, format, problem, close, finish }: {
     text: string;
     name: string;
     entry: Entry | null;
@@ -26,7 +27,6 @@
     flags: string | undefined;
     format: Format;
     problem: LineProblem;
-    reload: () => Promise<void>;
     close: () => void;
     finish: () => void;
   } = $props();
@@ -45,7 +45,7 @@
       gone: "Somebody has deleted this key in the meantime",
       goneAbout: "If you save, it is created again.",
       invalid: "Line {line} is invalid: {message}",
-      same: "The text is the same; only the flags differ.",
+      same: "The text is the same.",
     },
     {
       title: "保存 {name}",
@@ -60,49 +60,45 @@
       gone: "该键在此期间已被删除",
       goneAbout: "保存后将重新创建。",
       invalid: "第 {line} 行有误：{message}",
-      same: "文本相同，仅标志不同。",
+      same: "文本相同。",
     },
   );
 
   /** The stored version that is compared and replaced. */
-  let shown = $state.raw(untrack(() => entry));
+  const seen = untrack(() => seenKey(name, entry));
+  const shown = $derived(seen.value);
   const { fields, drop } = untrack(() => new Draft(`save/${name}`, { reason: "" }));
-  let isSaving = $state(false);
-  let failure = $state("");
-  const fail = inPlace((problem) => (failure = problemText(problem)));
+  const writer = new Writer();
 
   const before = $derived(textOf(bytesOf(shown?.Value ?? null)) ?? "");
   /** Computed once per version, so that the editor stays mounted during typing. */
   const isSame = $derived(!!shown && before === untrack(() => text));
   const isConflict = $derived((shown?.ModifyIndex ?? 0) !== base);
 
-  async function save(): Promise<void> {
-    isSaving = true;
-    failure = "";
-    try {
-      if (await write(name, encoded(text), { cas: shown?.ModifyIndex ?? 0, flags: flags ?? shown?.Flags, reason: fields.reason })) {
+  const flagsChange = $derived({ before: String(shown?.Flags ?? 0), after: flags ?? String(shown?.Flags ?? 0) });
+
+  function save(): void {
+    const key = name;
+    void writer.run({
+      ...replacement(key, seen, encoded(text), flagsChange.after, fields.reason),
+      done() {
         say(own("saved"));
-        written(name);
+        written(key);
         drop();
-        return finish();
-      }
-      await reload();
-      shown = entry;
-    } catch (problem) {
-      fail(problem);
-    } finally {
-      isSaving = false;
-    }
+        finish();
+      },
+    });
   }
 </script>
 
-<Dialog wide title={own("title", { name })} isBusy={isSaving} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Dialog wide title={own("title", { name })} isBusy={writer.isRunning} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
-    {#if failure}<Notice kind="bad" title={failure} />{/if}
+    {#if writer.setback !== "changed"}<WriteProblem {writer} />{/if}
     {#if isConflict}
       <Notice kind="warn" title={own(shown ? "conflict" : "gone")}>{own(shown ? "conflictAbout" : "goneAbout")}</Notice>
     {/if}
     {#if problem}<Notice kind="warn" title={own("invalid", { line: problem.line, message: problem.message })} />{/if}
+    {#if flagsChange.before !== flagsChange.after}<p><strong>{t("flagsChange", flagsChange)}</strong></p>{/if}
     {#if isSame}
       <p>{own("same")}</p>
     {:else}
@@ -116,7 +112,7 @@
   {#snippet actions()}
     {#if isConflict && shown}<button class="button" onclick={() => (drop(), finish())}>{own("theirs")}</button>{/if}
     <button class="button" onclick={() => (drop(), close())}>{t("cancel")}</button>
-    <button class="button main" disabled={isSaving} onclick={save}>{own(problem ? "anyway" : "save")}</button>
+    <button class="button main" disabled={writer.isRunning} onclick={save}>{own(problem ? "anyway" : "save")}</button>
   {/snippet}
 </Dialog>
 

@@ -4,6 +4,7 @@
   import type { Api } from "../../lib/schema";
   import { words } from "../../lib/words";
   import Icon from "../../parts/Icon.svelte";
+  import { onChange } from "./live.svelte";
   import Marked from "./Marked.svelte";
   import { placeOf } from "./places";
 
@@ -32,7 +33,15 @@
   let problem = $state("");
   let list = $state<HTMLElement>();
 
+  /** Counts the keys that have come or gone among the matches. */
+  let changes = $state(0);
+  onChange((key, isThere) => {
+    const fits = key?.toLowerCase().includes(text.toLowerCase()) && isThere !== found?.Found.includes(key) && !(isThere && found?.More);
+    if (key === null || fits) changes += 1;
+  });
+
   $effect(() => {
+    void changes;
     const wanted = text;
     const abort = new AbortController();
     const timer = setTimeout(() => search(wanted, abort.signal), PAUSE_MS);

@@ -1,11 +1,12 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { guard, writeDenial } from "../../lib/access/guard";
+  import { folderDenial, guard, writeDenial } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
-  import { attempt } from "../../lib/toasts.svelte";
+  import { attempt, say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
   import Dialog from "../../parts/Dialog.svelte";
+  import Notice from "../../parts/Notice.svelte";
   import Apply from "./Apply.svelte";
   import { compared, type Change } from "./changes";
   import { asFolder, isFolder } from "./names";
@@ -29,6 +30,7 @@
       inside: "A folder cannot be placed inside itself",
       folder: "A key's name cannot end with a slash",
       gone: "{name} no longer exists",
+      bytes: "Nothing was written: the name of {name} is not UTF-8. Use registry kv export and kv import.",
     },
     {
       move: "重命名或移动 {name}",
@@ -42,6 +44,7 @@
       inside: "文件夹不能放入自身",
       folder: "键名不能以斜杠结尾",
       gone: "{name} 已不存在",
+      bytes: "未写入任何内容：{name} 的名称不是 UTF-8。请使用 registry kv export 和 kv import。",
     },
   );
 
@@ -59,9 +62,13 @@
 
   const denial = $derived(problem ? "" : writeDenial("key", target, isFolder(name) ? "some" : "name"));
 
+  const leftOut = $derived(isFolder(name) && folderDenial(name) ? t("leftOut", { name }) : "");
+
   async function plan(): Promise<void> {
     const entries = isFolder(name) ? await readBelow(name) : [await read(name)].filter((each) => each !== null);
     if (!entries.length) throw new Error(own("gone", { name }));
+    const unnamed = entries.find((each) => each.KeyBase64);
+    if (unnamed) throw new Error(own("bytes", { name: unnamed.Key }));
     changes = await compared(
       entries.map((source) => ({
         key: target + source.Key.slice(name.length),
@@ -81,6 +88,7 @@
 
   function finished(): void {
     const address = placeOf(target);
+    if (leftOut) say(leftOut, { isProblem: true });
     drop();
     close();
     router.go(address);
@@ -88,16 +96,19 @@
 </script>
 
 <Dialog title={own(isMove ? "move" : "copy", { name })} isBusy={isReading} bind:open={() => true, (isOpen) => isOpen || close()}>
-  {#if changes}
-    <Apply {changes} {reason} action={own(isMove ? "goMove" : "goCopy")} needsConfirmation={false} {finished} />
-  {:else}
-    <form class="stack" {onsubmit}>
-      <label>{own("to")}<input class="mono" bind:value={fields.wanted} required spellcheck="false" autocapitalize="off" /></label>
-      <label>{t("reason")}<input bind:value={fields.reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
-      <p class="faint small">{problem || denial || own(isMove ? "moveAbout" : "copyAbout")}</p>
-      <button class="button main" disabled={!!problem || isReading} {@attach guard(denial)}>{own(isMove ? "goMove" : "goCopy")}</button>
-    </form>
-  {/if}
+  <div class="stack">
+    {#if leftOut}<Notice kind="warn" icon="shield" title={leftOut} />{/if}
+    {#if changes}
+      <Apply {changes} {reason} action={own(isMove ? "goMove" : "goCopy")} needsConfirmation={false} {finished} />
+    {:else}
+      <form class="stack" {onsubmit}>
+        <label>{own("to")}<input class="mono" bind:value={fields.wanted} required spellcheck="false" autocapitalize="off" /></label>
+        <label>{t("reason")}<input bind:value={fields.reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
+        <p class="faint small">{problem || denial || own(isMove ? "moveAbout" : "copyAbout")}</p>
+        <button class="button main" disabled={!!problem || isReading} {@attach guard(denial)}>{own(isMove ? "goMove" : "goCopy")}</button>
+      </form>
+    {/if}
+  </div>
 </Dialog>
 
 <style>

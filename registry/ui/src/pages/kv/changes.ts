@@ -1,6 +1,6 @@
 /** Plans a bulk write. */
 
-import { namesBelow, readAll, type Entry } from "./store";
+import { holds, namesBelow, readAll, type Entry } from "./store";
 
 export interface Wanted {
   key: string;
@@ -19,12 +19,9 @@ export interface Change extends Wanted {
 
 export type Kind = "new" | "changed" | "same";
 
-export const isWritten = (wanted: Wanted, entry: Entry | undefined): boolean =>
-  !!entry && (entry.Value ?? "") === wanted.value && String(entry.Flags) === String(wanted.flags);
-
 export function kindOf(change: Change): Kind {
   if (!change.present) return "new";
-  if (isWritten(change, change.present)) return "same";
+  if (holds(change.present, change)) return "same";
   return change.after ? "new" : "changed";
 }
 

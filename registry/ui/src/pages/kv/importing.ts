@@ -2,19 +2,21 @@
 
 import type { Wanted } from "./changes";
 import type { Json } from "../../lib/json";
-import { base64Of, encoded } from "../../lib/value";
+import { base64Of, bytesOf, encoded, textOf } from "../../lib/value";
 import { words } from "../../lib/words";
 
 const t = words(
   {
     unknown: 'Entry {n} has no "value", but the unknown field "{name}".',
-    value: '"value" of entry {n} must be a string in base64.',
+    base64: '"{name}" of entry {n} must be a string in base64.',
+    key: 'Entry {n} must be an object with a "key" that is a string and not empty.',
     flags: '"flags" of entry {n} must be a whole number from 0 to 2^64 - 1.',
     bytes: "The key of entry {n} is not UTF-8. Import this file with registry kv import.",
   },
   {
     unknown: '第 {n} 项没有 "value"，却有未知字段 "{name}"。',
-    value: '第 {n} 项的 "value" 必须是 base64 字符串。',
+    base64: '第 {n} 项的 "{name}" 必须是 base64 字符串。',
+    key: '第 {n} 项必须是对象，且其 "key" 是非空字符串。',
     flags: '第 {n} 项的 "flags" 必须是 0 到 2^64 - 1 之间的整数。',
     bytes: "第 {n} 项的键不是 UTF-8。请用 registry kv import 导入此文件。",
   },
@@ -26,19 +28,27 @@ const fieldOf = (object: Json, name: string): Json | undefined =>
   object.members?.findLast(([each, value]) => each.toLowerCase() === name && value.text !== "null")?.[1];
 
 /** Recognizes the format of `registry kv export`. */
-export const isExport = ({ items }: Json): boolean => !!items?.every((each) => fieldOf(each, "key")?.string !== undefined);
+export const isExport = ({ items }: Json): boolean => !!items;
+
+function base64Field(entry: Json, name: string, n: number): string {
+  const text = (fieldOf(entry, name) ?? { string: "" }).string?.replace(/[\r\n]/g, "");
+  if (text === undefined || text.length % 4 || !/^[A-Za-z0-9+/]*={0,2}$/.test(text)) throw new Error(t("base64", { n, name }));
+  return base64Of(bytesOf(text)); // as the agent will return it
+}
 
 /** Reads the entry with the number `n` by the rules of `registry kv import`. Throws if it is invalid. */
 function exportedKey(entry: Json, n: number, below: string): Wanted {
-  const names = entry.members!.map(([name]) => name);
+  const names = (entry.members ?? []).map(([name]) => name);
   const unknown = names.find((name) => !FIELDS.includes(name.toLowerCase()));
   if (unknown !== undefined && !names.some((name) => name.toLowerCase() === "value")) throw new Error(t("unknown", { n, name: unknown }));
-  const value = (fieldOf(entry, "value") ?? { string: "" }).string?.replace(/[\r\n]/g, "");
-  if (value === undefined || value.length % 4 || !/^[A-Za-z0-9+/]*={0,2}$/.test(value)) throw new Error(t("value", { n }));
+  const value = base64Field(entry, "value", n);
   const flags = fieldOf(entry, "flags")?.text ?? "0";
   if (!/^\d+$/.test(flags) || BigInt(flags) >> 64n) throw new Error(t("flags", { n }));
-  if (fieldOf(entry, "key_base64")?.string) throw new Error(t("bytes", { n }));
-  return { key: below + fieldOf(entry, "key")!.string, value, flags };
+  const decoded = textOf(bytesOf(base64Field(entry, "key_base64", n)));
+  if (decoded === null) throw new Error(t("bytes", { n }));
+  const given = (fieldOf(entry, "key") ?? { string: "" }).string;
+  if (given === undefined || !(decoded || given)) throw new Error(t("key", { n }));
+  return { key: below + (decoded || new TextDecoder("utf-8", { ignoreBOM: true }).decode(encoded(given))), value, flags };
 }
 
 /**
@@ -54,13 +64,16 @@ export function keysOf(content: Json, below: string): Wanted[] {
   );
 }
 
-/** Returns one key per file. Hidden files inside a chosen folder are skipped. */
+export const pathOf = (file: File): string => file.webkitRelativePath || file.name;
+
+/** Whether a file is hidden inside a chosen folder, such as those of `.git`. It is not imported. */
+export const isHidden = (file: File): boolean => pathOf(file).includes("/.");
+
+/** Returns one key for each file that is not hidden. */
 export function keysOfFiles(files: readonly File[], below: string): Promise<Wanted[]> {
-  const named = files.map((file) => ({ file, name: file.webkitRelativePath || file.name }));
-  const seen = named.filter(({ name }) => !name.includes("/."));
   return Promise.all(
-    seen.map(async ({ file, name }) => ({
-      key: below + name,
+    files.filter((file) => !isHidden(file)).map(async (file) => ({
+      key: below + pathOf(file),
       value: base64Of(new Uint8Array(await file.arrayBuffer())),
       flags: 0,
     })),

@@ -3,10 +3,10 @@
  * job can be stopped and resumed. Keys that other clients change meanwhile are skipped.
  */
 
-import { problemText } from "../../lib/refusals";
-import { dependsOn, isWritten, kindOf, type Change } from "./changes";
-import { OPERATIONS_MAX, readAll, transact, write, type Operation } from "./store";
+import { dependsOn, kindOf, type Change } from "./changes";
+import { holds, OPERATIONS_MAX, readAll, transact, write, type Operation } from "./store";
 import { bytesOf } from "../../lib/value";
+import type { Send } from "../../lib/write.svelte";
 
 /** Characters of base64 in one transaction: the agent takes 512 KiB unless configured otherwise. */
 const CHARACTERS_MAX = 300_000;
@@ -14,9 +14,7 @@ const CHARACTERS_MAX = 300_000;
 export class Job {
   readonly total: number;
   done = $state(0);
-  isRunning = $state(false);
   isFinished = $state(false);
-  failure = $state("");
   /** Targets that were not written, because another client wrote them first. */
   readonly refused = $state<string[]>([]);
   /** Sources that were copied but not deleted, because they changed or are locked. */
@@ -25,7 +23,8 @@ export class Job {
   #toDelete: Change[];
   /** The keys that hold a result of this job. They stay, even if they are also sources. */
   readonly #targets: Set<string>;
-  #isStopped = false;
+  #isRunning = false;
+  #isChecked = false;
 
   constructor(
     changes: readonly Change[],
@@ -37,39 +36,59 @@ export class Job {
     this.total = this.#toWrite.length + this.#toDelete.length;
   }
 
-  async run(): Promise<void> {
-    this.isRunning = true;
-    this.#isStopped = false;
-    this.failure = "";
+  async run(send: Send): Promise<void> {
+    this.#isRunning = true;
     try {
-      while (!this.#isStopped && this.#toWrite.length) await this.#write(part(this.#toWrite));
-      while (!this.#isStopped && this.#toDelete.length) await this.#delete(part(this.#toDelete));
-      this.isFinished = !this.#toWrite.length && !this.#toDelete.length;
-    } catch (problem) {
-      this.failure = problemText(problem);
+      if (!this.#isChecked) await this.#check(send);
+      while (this.#isRunning && this.#toWrite.length) await this.#write(send, part(this.#toWrite));
+      while (this.#isRunning && this.#toDelete.length) await this.#delete(send, part(this.#toDelete));
+    } finally {
+      this.#isRunning = false;
     }
-    this.isRunning = false;
+    this.isFinished = !this.#toWrite.length && !this.#toDelete.length;
   }
 
-  /** Stops after the transaction that is under way. */
-  stop(): void {
-    this.#isStopped = true;
+  /** After a lost response: whether nothing is left to do. If so, the job is finished. */
+  async isMade(): Promise<boolean> {
+    if (this.#toWrite.length + this.#toDelete.length > OPERATIONS_MAX) return false;
+    const sources = this.#toDelete.map(({ source }) => source!.Key).filter((key) => !this.#targets.has(key));
+    const found = await readAll([...this.#toWrite.map(({ key }) => key), ...sources]);
+    this.isFinished = this.#toWrite.every((each) => holds(found.get(each.key), each)) && !sources.some((key) => found.has(key));
+    if (this.isFinished) this.done = this.total;
+    return this.isFinished;
   }
 
-  async #write(changes: Change[]): Promise<void> {
-    const [first] = changes;
-    if (first && first.value.length > CHARACTERS_MAX) {
-      const cas = first.present?.ModifyIndex ?? 0;
-      const options = { cas, flags: first.flags, reason: this.reason };
-      await write(first.key, bytesOf(first.value), options);
-    } else {
-      await this.#transact(changes, ({ key, value, flags, present }) => ({
-        Verb: "cas", Key: key, Value: value, Flags: flags, Index: present?.ModifyIndex ?? 0,
-      }));
+  /** Stops after the transaction that is under way. Returns whether the job was running. */
+  stop(): boolean {
+    const wasRunning = this.#isRunning;
+    this.#isRunning = false;
+    return wasRunning;
+  }
+
+  /** Throws if the servers would refuse a key. Otherwise a job of several transactions would stop halfway. */
+  async #check(send: Send): Promise<void> {
+    const isAtomic = part(this.#toWrite).length === this.#toWrite.length;
+    for (let at = 0; !isAtomic && at < this.#toWrite.length; ) {
+      if (!this.#isRunning) return;
+      const changes = part(this.#toWrite.slice(at, at + OPERATIONS_MAX));
+      await this.#send(send, changes, true);
+      at += changes.length;
     }
+    this.#isChecked = true;
+  }
+
+  async #send(send: Send, changes: Change[], isDryRun = false): Promise<void> {
+    const operation = ({ key, value, flags, present }: Change): Operation => ({ Verb: "cas", Key: key, Value: value, Flags: flags, Index: present?.ModifyIndex ?? 0 });
+    const { key, value, flags, present } = changes[0]!;
+    if (value.length <= CHARACTERS_MAX) await this.#transact(send, changes, operation, isDryRun);
+    else await write(send, key, bytesOf(value), { cas: present?.ModifyIndex ?? 0, flags, reason: this.reason, isDryRun });
+  }
+
+  async #write(send: Send, changes: Change[]): Promise<void> {
+    await this.#send(send, changes);
     // Reading back also gives the right result for a retry after a lost response.
     const found = await readAll(changes.map(({ key }) => key));
-    const missed = new Set(changes.filter((each) => !isWritten(each, found.get(each.key))));
+    const missed = new Set(changes.filter((each) => !holds(found.get(each.key), each)));
     this.#toWrite.splice(0, changes.length);
     if (missed.size) this.#giveUp((change) => dependsOn(change, (each) => missed.has(each)), changes);
     this.done = this.total - this.#toWrite.length - this.#toDelete.length;
@@ -85,10 +104,10 @@ export class Job {
     this.#toDelete = this.#toDelete.filter((each) => !isLost(each));
   }
 
-  async #delete(changes: Change[]): Promise<void> {
+  async #delete(send: Send, changes: Change[]): Promise<void> {
     const leaving = changes.filter(({ source }) => !this.#targets.has(source!.Key));
     const free = leaving.filter(({ source }) => !source!.Session);
-    await this.#transact(free, ({ source }) => ({
+    await this.#transact(send, free, ({ source }) => ({
       Verb: "delete-cas", Key: source!.Key, Index: source!.ModifyIndex,
     }));
     const found = await readAll(leaving.map(({ source }) => source!.Key));
@@ -98,9 +117,9 @@ export class Job {
   }
 
   /** Repeats the transaction without the rejected operations. */
-  async #transact(changes: Change[], operation: (change: Change) => Operation): Promise<void> {
+  async #transact(send: Send, changes: Change[], operation: (change: Change) => Operation, isDryRun = false): Promise<void> {
     for (let rest = changes; rest.length; ) {
-      const { refused } = await transact(rest.map(operation), this.reason);
+      const refused = await transact(send, rest.map(operation), { reason: this.reason, isDryRun });
       if (!refused.length) return;
       rest = rest.filter((_, at) => !refused.includes(at));
     }

@@ -16,6 +16,8 @@ export const t = words(
     binary: "binary, {size}",
     gone: "deleted",
     keys: "{n} {n|key|keys}",
+    flagsChange: "Flags: {before} → {after}",
+    leftOut: "Your token may not read all of {name}, so the keys that it cannot read are left out.",
   },
   {
     title: "键值",
@@ -31,5 +33,7 @@ export const t = words(
     binary: "二进制，{size}",
     gone: "已删除",
     keys: "{n} 个键",
+    flagsChange: "标志：{before} → {after}",
+    leftOut: "您的令牌无权读取 {name} 的全部内容，无权读取的键已被略过。",
   },
 );

@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { Histories } from "../../lib/capacity";
   import { healthOf, isServer, ownChecks, type Node } from "../../lib/catalog";
+  import { withDrain } from "../../lib/health";
   import { router } from "../../lib/router.svelte";
   import Availability from "../../parts/catalog/Availability.svelte";
   import CheckList from "../../parts/catalog/CheckList.svelte";
@@ -48,7 +49,7 @@
   <h1>{name}</h1>
   {#if node}
     {const past = $derived(histories.ofInstance(ownChecks(node)))}
-    <HealthBadge health={healthOf(ownChecks(node))} />
+    <HealthBadge health={withDrain(healthOf(ownChecks(node)), steering.isDrained(name, zoneOf(node, node)))} />
     <span class="faint"><Since {past} /></span>
     <Availability share={past.Availability} isLabelled />
     {#if isServer(node)}<span class="faint">{t("server")}</span>{/if}

@@ -3,12 +3,11 @@
   import type { CheckState } from "../../lib/capacity";
   import { agentOf, healthOf, metaOf, type Agent, type Node } from "../../lib/catalog";
   import { searchable, textFilter } from "../../lib/filter";
-  import { HEALTHS, type Health } from "../../lib/health";
+  import { HEALTHS, withDrain, type Health } from "../../lib/health";
   import { chosenOrder, inOrder, type Column } from "../../lib/order";
   import { Reloaded } from "../../lib/reloaded.svelte";
   import { router } from "../../lib/router.svelte";
   import { collator } from "../../lib/shown";
-  import { follow } from "../../lib/stream.svelte";
   import Empty from "../../parts/access/Empty.svelte";
   import AgentState from "../../parts/catalog/AgentState.svelte";
   import Flapping from "../../parts/catalog/Flapping.svelte";
@@ -22,6 +21,7 @@
   import { Steering } from "../../parts/steering/steering.svelte";
   import SortButton from "../../parts/SortButton.svelte";
   import TextFilter from "../../parts/TextFilter.svelte";
+  import { followWithTimeline } from "../timeline/feed.svelte";
   import { t } from "./words";
 
   /** An item of the topic `node-summaries`. `Checks` has only the node's own checks. */
@@ -29,12 +29,16 @@
     IsServer: boolean;
     ServiceCount: number;
     FailingCount: number;
+    DrainedCount: number;
+    Zone: string;
   }
 
   interface Row {
     node: Summary;
     /** The health of the node's own checks. Failing services are counted separately. */
     health: Health;
+    /** The filters that show the node. "drained" also shows a node with some drained instances. */
+    healths: Health[];
     agent: Agent;
     isServer: boolean;
     services: number;
@@ -43,21 +47,25 @@
     text: string;
   }
 
+  const steering = new Steering();
   const notable = new Reloaded(() => get<CheckState[]>("/v1/internal/ui/health/nodes"));
   const states = $derived(new Map(notable.value?.map((each) => [each.Node.toLowerCase(), each])));
-  const { nodes } = follow<{ nodes: Summary }>({ nodes: "node-summaries" }, { onConnect: notable.reload, onChange: notable.reload });
+  const { nodes } = followWithTimeline<{ nodes: Summary }>({ nodes: "node-summaries" }, { onConnect: notable.reload, onChange: notable.reload });
 
   function rowOf(node: Summary): Row {
     const meta = Object.entries(metaOf(node)).map(([name, value]) => `${name}=${value}`).join(" · ");
+    const isDrained = steering.isDrained(node.Node, node.Zone);
+    const health = withDrain(healthOf(node.Checks), isDrained);
     return {
       node,
-      health: healthOf(node.Checks),
+      health,
+      healths: health !== "drained" && (isDrained || node.DrainedCount) ? [health, "drained"] : [health],
       agent: agentOf(node.Checks),
       isServer: node.IsServer,
       services: node.ServiceCount,
       failing: node.FailingCount,
       meta,
-      text: searchable([node.Node, node.Address, meta, node.IsServer ? t("server") : ""]),
+      text: searchable([node.Node, node.Address, node.Zone, meta, node.IsServer ? t("server") : ""]),
     };
   }
 
@@ -75,10 +83,8 @@
     const fits = textFilter();
     return rows.filter((row) => fits(row.text));
   });
-  const health = $derived(router.place.query.get("health"));
-  const shown = $derived(fitting.filter((row) => !health || row.health === health));
-
-  const steering = new Steering();
+  const health = $derived(router.place.query.get("health") as Health | null);
+  const shown = $derived(fitting.filter((row) => !health || row.healths.includes(health)));
 </script>
 
 <div class="head">
@@ -89,7 +95,7 @@
 </div>
 <div class="stack">
   <SteeringLists {steering} fits={(each) => !each.Service} />
-  <HealthFilter healths={fitting.map((row) => row.health)} />
+  <HealthFilter healths={fitting.flatMap((row) => row.healths)} total={fitting.length} />
   {#if shown.length}
     <div class="card">
       <div class="line titles">
@@ -109,7 +115,7 @@
             <span class="wide mono cut">{row.node.Address}</span>
             <span class="wide faint small cut">{row.meta}</span>
             <span class="wide small"><AgentState node={row.node.Node} agent={row.agent} /></span>
-            <span class="number">{#if row.failing}<span class="failing small">{t("failing", { n: row.failing })}</span>{/if}{row.services}</span>
+            <span class="number">{#if row.node.DrainedCount && row.health !== "drained"}<span class="drained small">{t("drained", { n: row.node.DrainedCount })}</span>{/if}{#if row.failing}<span class="failing small">{t("failing", { n: row.failing })}</span>{/if}{row.services}</span>
           </a>
         {/snippet}
       </LongList>
@@ -122,12 +128,13 @@
 </div>
 
 <style>
-  .line { display: grid; grid-template-columns: 15rem minmax(8rem, 1.2fr) minmax(0, 0.8fr) minmax(0, 1fr) 6.5rem 8rem; gap: 1rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; color: var(--text); }
+  .line { display: grid; grid-template-columns: 15rem minmax(8rem, 1.2fr) minmax(0, 0.8fr) minmax(0, 1fr) 6.5rem 10.5rem; gap: 1rem; align-items: center; width: 100%; height: 100%; padding: 0 1rem; color: var(--text); }
   .line:hover { text-decoration: none; }
   .titles { height: auto; border-bottom: 1px solid var(--line); }
   .title { color: var(--faint); font-weight: 600; font-size: 0.88em; }
   .name, .health { display: flex; gap: 0.6rem; align-items: center; min-width: 0; }
   .name small { padding: 0.02rem 0.45rem; border-radius: 5px; background: var(--accent-bg); color: var(--accent); font-weight: 600; }
+  .drained { margin-right: 0.6rem; color: var(--accent); }
   .failing { margin-right: 0.6rem; color: var(--bad); }
   @media (max-width: 60rem) {
     .line { grid-template-columns: 7.2rem minmax(0, 1fr) max-content; gap: 0.6rem; padding: 0 0.75rem; }

@@ -2,15 +2,12 @@
   import Node from "./Node.svelte";
   import NodeList from "./NodeList.svelte";
 
-  /** `/ui/DC/nodes` and `/ui/DC/nodes/NAME`. URLs of Consul's UI also end with a tab name. */
+  /** `/ui/DC/nodes` and `/ui/DC/nodes/NAME`. */
   const { name }: { name: string } = $props();
-
-  const TABS = /\/(health-checks|service-instances|rtt|lock-sessions|metadata)$/;
-  const node = $derived(name.replace(TABS, ""));
 </script>
 
-{#if node}
-  {#key node}<Node name={node} />{/key}
+{#if name}
+  {#key name}<Node {name} />{/key}
 {:else}
   <NodeList />
 {/if}

@@ -28,6 +28,7 @@ export const t = words(
     holdsNothing: "No locks held",
     trips: "Round-trip time to the servers",
     ms: "{ms} ms",
+    drained: "{n} drained",
   },
   {
     title: "节点",
@@ -56,5 +57,6 @@ export const t = words(
     holdsNothing: "未持有锁",
     trips: "到服务器的往返时间",
     ms: "{ms} 毫秒",
+    drained: "{n} 个已摘流",
   },
 );

@@ -9,9 +9,9 @@
   import PluginCard from "./PluginCard.svelte";
   import { t } from "./words";
 
-  const PAUSE_MS = 5000;
-  /** Plugins with problems come first. */
-  const ORDER: State[] = ["alone", "restart", "failed", "waiting", "fine"];
+  const PAUSE_MS = 1500;
+  /** Plugins with problems come first, and those that nobody has set up last. */
+  const ORDER: State[] = ["alone", "restart", "failed", "fine", "waiting"];
 
   const plugins = new Latest(async (signal) => {
     const { value } = await get<Plugin[]>("/v1/agent/plugins", {}, { signal });

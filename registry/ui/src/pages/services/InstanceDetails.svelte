@@ -19,9 +19,8 @@
   const ofNode = $derived(Checks.filter((each) => !each.ServiceID));
   const node = $derived(Node.Node);
   const weights = $derived(Service.Weights);
-  /** An id may be on several nodes, so a new drain or weight also names the node. */
-  const byId = $derived({ Service: Service.Service, ServiceID: Service.ID });
-  const target = $derived(steering.of(byId).length && !steering.drainOf({ ...byId, Node: node }) ? byId : { ...byId, Node: node });
+  /** The most specific first. An id may be on several nodes, so a new drain or weight also names the node. */
+  const targets = $derived([node, ""].map((Node) => ({ Service: Service.Service, ServiceID: Service.ID, Node })));
 </script>
 
 <div class="details">
@@ -48,7 +47,11 @@
       <h2>{t("why")}</h2>
       <Origin {node} checks={Checks} {histories} />
     </section>
-    {#if !isOfServers(Service)}<div class="row"><SteeringButtons {steering} {target} /></div>{/if}
+    {#if !isOfServers(Service)}
+      <div class="row">
+        {#each ["drain", "weight"] as const as only}<SteeringButtons {steering} {only} target={steering.deciding(only, targets)} weight={weights.Passing} />{/each}
+      </div>
+    {/if}
   </div>
 </div>
 

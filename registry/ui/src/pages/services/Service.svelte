@@ -4,6 +4,7 @@
   import { Histories, type ServiceState, type Triage } from "../../lib/capacity";
   import { agent } from "../../lib/agent.svelte";
   import { get } from "../../lib/api";
+  import { keptInView } from "../../lib/arrival";
   import { isOfServers, type Instance } from "../../lib/catalog";
   import { copy } from "../../lib/clipboard";
   import { textFilter } from "../../lib/filter";
@@ -131,7 +132,7 @@
       <p class="row faint">{t("only", { id: only })}<button class="button" onclick={() => router.filter("instance", "")}>{t("showAll", { n: rows.length })}</button></p>
     {/if}
     {#if shown.length}
-      <div class="card">
+      <div class="card" {@attach !!only && keptInView}>
         <LongList items={shown} id={(row) => row.id} label={t("instances")} rowPx={58} isOpen={(row) => open.includes(row.id)}>
           {#snippet row(row)}
             <InstanceLine {row} past={histories.ofInstance(row.instance.Checks)} isOpen={open.includes(row.id)} isChanged={marks.has(row.id)} toggle={() => toggle(row.id)} />

@@ -1,8 +1,9 @@
 <script lang="ts">
   import { guard, writeDenial } from "../../lib/access/guard";
-  import { path, send } from "../../lib/api";
+  import { get, path } from "../../lib/api";
   import { router } from "../../lib/router.svelte";
   import { changedAt } from "../../lib/times";
+  import type { Write } from "../../lib/write.svelte";
   import Ago from "../../parts/Ago.svelte";
   import Confirm from "../../parts/Confirm.svelte";
   import Dialog from "../../parts/Dialog.svelte";
@@ -25,9 +26,14 @@
 
   const close = () => router.filter("session", "");
 
-  async function end(): Promise<void> {
-    await send("PUT", path("/v1/session/destroy", session.ID));
-    close();
+  function end(): Write {
+    const { ID } = session;
+    return {
+      seen: null,
+      send: (send) => send("PUT", path("/v1/session/destroy", ID)),
+      isMade: async () => !(await get<Session[] | null>(path("/v1/session/info", ID))).value?.length,
+      done: close,
+    };
   }
 </script>
 
@@ -58,7 +64,7 @@
     <button class="button danger" {@attach guard(writeDenial("session", session.Node))} onclick={() => (isEnding = true)}><Icon name="trash" size={16} />{t("end")}</button>
   {/snippet}
 </Dialog>
-<Confirm bind:open={isEnding} title={t("ask", { name: nameOf(session) })} action={t("end")} done={t("ended")} run={end}>
+<Confirm bind:open={isEnding} title={t("ask", { name: nameOf(session) })} action={t("end")} done={t("ended")} write={end}>
   {#if locks.Count}
     <p>{session.Behavior === "delete" ? t("willDelete") : t("willRelease", { delay: delayOf(session) })}</p>
     <Keys {locks} {isWaiter} />

@@ -29,10 +29,19 @@ const PAUSE_MS = 700;
 /** In place of the index of a new entry: any entry may have changed. */
 const ALL = 0;
 
-const listeners = new Set<(index: number) => void>();
+const listeners = new Set<(index: number, entry?: Entry) => void>();
 
-function notify(index: number): void {
-  for (const each of listeners) each(index);
+function notify(index: number, entry?: Entry): void {
+  for (const each of listeners) each(index, entry);
+}
+
+/** Calls `changed` whenever the page's stream may have an entry of these kinds, while the calling component is mounted. */
+export function onEntry(kinds: readonly string[], changed: () => void): void {
+  const listener = (_: number, entry?: Entry) => void ((!entry || kinds.includes(entry.Kind)) && changed());
+  $effect(() => {
+    listeners.add(listener);
+    return () => listeners.delete(listener);
+  });
 }
 
 /** Like `follow`, and also keeps the feeds of the page current. */
@@ -57,7 +66,7 @@ export function followWithTimeline<T extends Record<string, unknown>>(
       if (!hasTopic) notify(ALL);
       if (topic !== TOPIC) return options.onChange?.(topic, key, value);
       found[TOPIC]!.items.delete(key); // each feed keeps its own entries
-      notify((value as Entry).Index);
+      notify((value as Entry).Index, value as Entry);
     },
   });
   return found as { [Name in keyof T]: Items<T[Name]> };

@@ -3,7 +3,7 @@
   import { identity } from "../../lib/access/identity.svelte";
   import { oidc } from "../../lib/access/oidc.svelte";
   import { loadRights, ownRights, readable } from "../../lib/access/rights";
-  import { signOut } from "../../lib/access/session";
+  import { continueAnonymously } from "../../lib/access/session";
   import { agent } from "../../lib/agent.svelte";
   import { arrive } from "../../lib/arrival";
   import { router } from "../../lib/router.svelte";
@@ -55,7 +55,7 @@
     <p class="faint">{isRevoked ? t("revokedAbout") : t("needs", { rights })}</p>
     {#if isRevoked && drafts.size}<p>{t("draftsKept")}</p>{/if}
     {#if token}<a class="button" href={router.to("access")}>{t("rights")}</a>{:else}<SignIn />{/if}
-    {#if isRevoked}<button class="button" onclick={signOut}>{t("anonymous")}</button>{/if}
+    {#if isRevoked}<button class="button" onclick={continueAnonymously}>{t("anonymous")}</button>{/if}
   </section>
 {:else if !isWaiting || ownRights() !== undefined}
   {#if filtered.length || missing.length}

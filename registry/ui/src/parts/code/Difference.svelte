@@ -2,6 +2,7 @@
   import { untrack } from "svelte";
   import { MediaQuery } from "svelte/reactivity";
   import type { Format } from "../../lib/value";
+  import { words } from "../../lib/words";
 
   /** Compares two texts. The second is editable if `onEdit` is given. */
   const {
@@ -17,6 +18,11 @@
     label: string;
     onEdit?: (text: string) => void;
   } = $props();
+
+  const t = words({ ends: "Line ends: {before} → {after}" }, { ends: "换行符：{before} → {after}" });
+
+  const endsOf = (text: string) => [/(^|[^\r])\n/.test(text) && "LF", text.includes("\r\n") && "CRLF"].filter(Boolean).join(" + ");
+  const ends = $derived({ before: endsOf(before), after: endsOf(after) });
 
   const isWide = new MediaQuery("min-width: 52rem");
 
@@ -36,4 +42,9 @@
   }
 </script>
 
+{#if ends.before && ends.after && ends.before !== ends.after}<p>{t("ends", ends)}</p>{/if}
 <div {@attach show}></div>
+
+<style>
+  p { padding: 0.4rem 0.8rem; color: var(--warn); }
+</style>

@@ -5,7 +5,7 @@ import { bracketMatching, indentOnInput, StreamLanguage } from "@codemirror/lang
 import { toml } from "@codemirror/legacy-modes/mode/toml";
 import { yaml } from "@codemirror/legacy-modes/mode/yaml";
 import { diff, MergeView, unifiedMergeView } from "@codemirror/merge";
-import { Compartment, EditorState, StateEffect, StateField, type Extension } from "@codemirror/state";
+import { Compartment, EditorState, StateEffect, StateField, Text, type Extension } from "@codemirror/state";
 import {
   Decoration, drawSelection, EditorView, gutter, GutterMarker, highlightActiveLine, highlightSpecialChars,
   keymap, lineNumbers, type DecorationSet,
@@ -53,7 +53,7 @@ function rootIn(host: HTMLElement): ShadowRoot {
   return root;
 }
 
-function common({ label, text, format, onEdit }: Options): Extension[] {
+function common({ label, format, onEdit }: Options): Extension[] {
   return [
     looks,
     lineNumbers(),
@@ -62,7 +62,7 @@ function common({ label, text, format, onEdit }: Options): Extension[] {
     EditorView.contentAttributes.of({ "aria-label": label }),
     language === "zh" ? EditorState.phrases.of(PHRASES) : [],
     LANGUAGES[format],
-    onEdit ? editing(text, onEdit) : [EditorState.readOnly.of(true), EditorView.editable.of(false), EditorView.contentAttributes.of({ tabindex: "0" })],
+    onEdit ? editing(onEdit) : [EditorState.readOnly.of(true), EditorView.editable.of(false), EditorView.contentAttributes.of({ tabindex: "0" })],
   ];
 }
 
@@ -75,9 +75,8 @@ const typingOver = EditorView.domEventHandlers({
   },
 });
 
-function editing(text: string, onEdit: (text: string) => void): Extension[] {
+function editing(onEdit: (text: string) => void): Extension[] {
   return [
-    EditorState.lineSeparator.of(lineEndOf(text)),
     history(),
     typingOver,
     drawSelection(),
@@ -86,7 +85,7 @@ function editing(text: string, onEdit: (text: string) => void): Extension[] {
     indentOnInput(),
     keymap.of([...defaultKeymap, ...historyKeymap]),
     EditorView.updateListener.of((update) => {
-      if (update.docChanged) onEdit(withLineEndsOf(text, update.state.sliceDoc()));
+      if (update.docChanged) onEdit(update.state.sliceDoc());
     }),
   ];
 }
@@ -98,7 +97,7 @@ class Author extends GutterMarker {
   override eq(other: Author): boolean {
     return other.name === this.name;
   }
-  override toDOM(): Text {
+  override toDOM(): Node {
     return document.createTextNode(this.name);
   }
 }
@@ -122,22 +121,32 @@ const news = StateField.define<DecorationSet>({
 export class Editor {
   readonly #view: EditorView;
   readonly #authors = new Compartment();
+  readonly #options: Options;
+  /** The line ending that typed and pasted lines get. */
+  #lineEnd: string | null = null;
 
   constructor(host: HTMLElement, options: Options) {
     const root = rootIn(host);
-    const mistakes = options.onProblem ? findMistakes(options.format, options.onProblem) : [];
-    // Escape and then Tab leaves the editor. Escape closes a dialog, so in `compare` Tab has to leave.
-    const tab = options.onEdit ? keymap.of([indentWithTab]) : [];
-    const extensions = [this.#authors.of(authorsOf(options.authors)), common(options), tab, mistakes, news];
-    const state = EditorState.create({ doc: options.text, extensions });
-    this.#view = new EditorView({ state, parent: root, root });
+    this.#options = options;
+    this.#view = new EditorView({ state: this.#stateOf(options.text), parent: root, root });
     if (options.onEdit && options.takesFocus) this.#view.focus();
+  }
+
+  #stateOf(text: string): EditorState {
+    const { onEdit, onProblem, format, authors } = this.#options;
+    this.#lineEnd = lineEndOf(text);
+    const mistakes = onProblem ? findMistakes(format, onProblem) : [];
+    // Escape and then Tab leaves the editor. Escape closes a dialog, so in `compare` Tab has to leave.
+    const editable = onEdit ? [keymap.of([indentWithTab]), EditorState.lineSeparator.of(this.#lineEnd ?? "\n")] : [];
+    const options = { ...this.#options, onEdit: onEdit && ((edited: string) => onEdit(withLineEndsOf(text, edited))) };
+    return EditorState.create({ doc: text, extensions: [this.#authors.of(authorsOf(authors)), common(options), editable, mistakes, news] });
   }
 
   /** Replaces the text where it differs, and marks what is new if `isNews`. */
   replace(text: string, isNews = false): void {
     const { state } = this.#view;
     if (state.sliceDoc() === text) return;
+    if (this.#options.onEdit && this.#lineEnd && lineEndOf(text) !== this.#lineEnd) return this.#view.setState(this.#stateOf(text));
     const after = state.toText(text);
     const changes = diff(state.doc.toString(), after.toString(), { scanLimit: 500 });
     const lines = new Set(
@@ -182,19 +191,27 @@ function undoButton(type: "accept" | "reject", run: (event: MouseEvent) => void)
 /**
  * Shows the difference of two texts, side by side if `isWide`. If the second is editable, each
  * change has a revert button. Returns a function that destroys the view.
+ *
+ * A CR is shown as a character, unless all lines of both texts end alike. So a change of line ends
+ * is visible, and a reverted change gets its own line ends back.
  */
-export function compare(host: HTMLElement, before: string, options: Options, isWide: boolean): () => void {
+export function compare(host: HTMLElement, first: string, { text: second, onEdit, ...rest }: Options, isWide: boolean): () => void {
   const root = rootIn(host);
   const collapseUnchanged = { margin: 3, minSize: 6 };
-  const extensions = common(options);
+  const areAlike = !first || !second || lineEndOf(first) === lineEndOf(second);
+  const model = areAlike ? second || first : "";
+  const [before, text] = [first, second].map((each) => (lineEndOf(model) ? each.replaceAll("\r\n", "\n") : each)) as [string, string];
+  const options = { ...rest, text, onEdit: onEdit && ((edited: string) => onEdit(withLineEndsOf(model, edited))) };
+  const separator = EditorState.lineSeparator.of("\n");
+  const extensions = [common(options), separator];
   if (!isWide) {
     const mergeControls = !!options.onEdit && undoButton;
-    const merge = unifiedMergeView({ original: before, mergeControls, collapseUnchanged });
+    const merge = unifiedMergeView({ original: Text.of(before.split("\n")), mergeControls, collapseUnchanged });
     const view = new EditorView({ doc: options.text, extensions: [extensions, merge], parent: root, root });
     return () => view.destroy();
   }
   const view = new MergeView({
-    a: { doc: before, extensions: common({ ...options, text: before, onEdit: undefined }) },
+    a: { doc: before, extensions: [common({ ...options, onEdit: undefined }), separator] },
     b: { doc: options.text, extensions },
     parent: root,
     root,

@@ -4,8 +4,8 @@
   import { denialOf, type Action, type Steering, type Target } from "./steering.svelte";
   import { t } from "./words";
 
-  /** With `only`, the buttons for the drain or for the weight of the target. */
-  const { steering, target, only }: { steering: Steering; target: Target; only?: "drain" | "weight" } = $props();
+  /** With `only`, the buttons for the drain or for the weight of the target. `weight` is as in `Steering.asked`. */
+  const { steering, target, only, weight }: { steering: Steering; target: Target; only?: "drain" | "weight"; weight?: number } = $props();
 
   const ICONS = { drain: "download", undrain: "upload", weight: "edit" } as const;
 
@@ -17,7 +17,7 @@
 
 {#if steering.value?.isSupported !== false}
   {#each actions as action (action)}
-    <button class="button" {@attach guard(denialOf(target))} onclick={() => (steering.asked = { action, target })}>
+    <button class="button" {@attach guard(denialOf(target))} onclick={() => (steering.asked = { action, target, weight })}>
       <Icon name={ICONS[action]} size={16} />{t(action)}
     </button>
   {/each}

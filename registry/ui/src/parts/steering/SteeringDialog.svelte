@@ -1,15 +1,17 @@
 <script lang="ts">
   import { untrack } from "svelte";
-  import { ApiError, send } from "../../lib/api";
+  import { ApiError } from "../../lib/api";
   import { Draft } from "../../lib/draft.svelte";
   import { typedDuration } from "../../lib/durations";
-  import { problemText } from "../../lib/refusals";
   import type { Api } from "../../lib/schema";
-  import { inPlace, say } from "../../lib/toasts.svelte";
+  import { Seen } from "../../lib/seen.svelte";
+  import { say } from "../../lib/toasts.svelte";
+  import { Writer, type Send } from "../../lib/write.svelte";
   import { t as catalogText } from "../catalog/words";
   import Dialog from "../Dialog.svelte";
   import Notice from "../Notice.svelte";
-  import { DRAINS, ENDANGERED_HEADER, keyOf, maintCommand, TARGET, titleOf, WEIGHTS, type Steering } from "./steering.svelte";
+  import WriteProblem from "../WriteProblem.svelte";
+  import { DRAINS, ENDANGERED_HEADER, factsOf, keyOf, maintCommand, read, rowOf, TARGET, titleOf, WEIGHTS, type Drain, type Steering, type Weight } from "./steering.svelte";
   import { t } from "./words";
 
   /** Drains a target, ends its drain, or sets its weight. The component is created again for each. */
@@ -17,24 +19,27 @@
 
   const opened = untrack(() => steering.asked!);
   const { action, target: asked } = opened;
-  const oldWeight = untrack(() => (action === "weight" ? steering.weightOf(asked) : undefined));
+  const kind = action === "weight" ? "weight" : "drain";
+  const shownRows = untrack(() => steering.value?.rows ?? []);
+  const oldWeight = action === "weight" ? rowOf(shownRows, "weight", asked) : undefined;
   const { fields, drop } = new Draft(`${action}/${keyOf(asked)}`, {
     target: { Service: asked.Service ?? "", ServiceID: asked.ServiceID ?? "", Node: asked.Node ?? "", Zone: asked.Zone ?? "" },
     reason: oldWeight?.Reason ?? "",
     ttl: "",
-    weight: oldWeight?.Weight ?? null,
+    weight: oldWeight?.Weight ?? opened.weight ?? null,
   });
   const { target, reason, weight } = $derived(fields);
   const ttl = $derived(typedDuration(fields.ttl));
-  let isRunning = $state(false);
-  let refusal = $state.raw<unknown>();
-  const fail = inPlace((failure) => (refusal = failure));
+  const writer = new Writer();
+  const readRows = async () => (await read()).rows;
+  const seen = new Seen(shownRows, readRows, (before, now) => rowOf(before, kind, target)?.Time === rowOf(now, kind, target)?.Time);
+  /** What the write replaces or ends. */
+  const present = $derived(rowOf(seen.value, kind, target));
   /** The result of an undrain after which instances stay out. The dialog stays open to show it. */
   let stillOut = $state.raw<Api["UndrainOutcomeObject"]>();
 
   /** The services that would have no healthy instance left. */
-  const endangered = $derived(decodeURIComponent((refusal instanceof ApiError && refusal.headers?.get(ENDANGERED_HEADER)) || ""));
-  const problem = $derived(problemText(refusal ?? ""));
+  const endangered = $derived(decodeURIComponent((writer.error instanceof ApiError && writer.error.headers?.get(ENDANGERED_HEADER)) || ""));
 
   /** A late answer must not close the next dialog. */
   const close = () => steering.asked === opened && (steering.asked = null);
@@ -47,44 +52,57 @@
   });
   const saySaved = (n: number) => say(t(n ? "saved" : "noMatch", { n }), { isProblem: !n });
 
-  async function drain(force = false): Promise<void> {
+  async function drain(send: Send, force = false): Promise<void> {
     const body = { ...target, Reason: reason, ...(ttl && { TTL: ttl }) };
     saySaved((await send<Api["DrainOutcomeObject"]>("PUT", DRAINS, { force }, body)).Instances);
   }
 
-  async function undrain(): Promise<void> {
+  async function undrain(send: Send): Promise<void> {
     const outcome = await send<Api["UndrainOutcomeObject"]>("DELETE", DRAINS, query());
     if (outcome.StillOut) stillOut = outcome;
     else say(t("saved", { n: outcome.Instances }));
   }
 
-  async function setWeight(): Promise<void> {
+  async function setWeight(send: Send): Promise<void> {
     const { Instances, Shadowed } = await send<Api["WeightOutcomeObject"]>("PUT", WEIGHTS, {}, { ...target, Reason: reason, Weight: weight });
     if (Shadowed) say(t("shadowed", { n: Instances, shadowed: Shadowed }), { isProblem: true });
     else saySaved(Instances);
   }
 
-  async function resetWeight(): Promise<void> {
+  async function resetWeight(send: Send): Promise<void> {
     say(t("saved", { n: (await send<Api["WeightOutcomeObject"]>("DELETE", WEIGHTS, query())).Instances }));
   }
 
-  async function run(write: () => Promise<void>): Promise<void> {
-    isRunning = true;
-    try {
-      await write();
-      drop();
-      steering.reload();
-      if (!stillOut) close();
-    } catch (failure) {
-      fail(failure);
-    }
-    isRunning = false;
+  /** `wanted` has the fields that the target's drain or weight gets, and is null if that ends. */
+  function run(send: (send: Send) => Promise<void>, wanted: Partial<Drain | Weight> | null): void {
+    const [written, replaced] = [{ ...target }, present];
+    void writer.run({
+      seen,
+      send,
+      async isMade() {
+        const stored = rowOf(await readRows(), kind, written);
+        if (!wanted || !stored) return !wanted && !stored;
+        return stored.Time !== replaced?.Time && Object.entries(wanted).every(([name, value]) => Reflect.get(stored, name) === value);
+      },
+      done() {
+        drop();
+        steering.reload();
+        if (!stillOut) close();
+      },
+    });
   }
 
-  const WRITES = { drain, undrain, weight: setWeight };
+  const drainAnyway = () => run((send) => drain(send, true), { Reason: reason });
+
+  function onsubmit(event: SubmitEvent): void {
+    event.preventDefault();
+    if (action === "drain") run(drain, { Reason: reason });
+    else if (action === "undrain") run(undrain, null);
+    else run(setWeight, { Reason: reason, Weight: weight! });
+  }
 </script>
 
-<Dialog bind:open={() => true, (isOpen) => isOpen || close()} isBusy={isRunning} title={t(action)}>
+<Dialog bind:open={() => true, (isOpen) => isOpen || close()} isBusy={writer.isRunning} title={t(action)}>
   {#if stillOut}
     <Notice kind="warn" title={t("stillOut", { out: stillOut.StillOut, n: stillOut.Instances })}>
       {#each stillOut.Obstacles as obstacle}
@@ -95,7 +113,12 @@
       {/each}
     </Notice>
   {:else}
-    <form id="steering" class="stack" oninput={() => (refusal = undefined)} onsubmit={(event) => (event.preventDefault(), run(WRITES[action]))}>
+    <form id="steering" class="stack" oninput={() => writer.setback === "failed" && writer.reset()} {onsubmit}>
+      {#if present}
+        <p>{t("present")} <strong>{present.Kind === "weight" ? `${t("weight")} ${present.Weight}` : t("drained")}</strong> <span class="faint">{factsOf(present).join(" · ")}</span></p>
+      {:else if seen.earlier}
+        <p>{t("present")} <strong>{t(kind === "weight" ? "noWeight" : "noDrain")}</strong></p>
+      {/if}
       <div class="two">
         {#if action === "weight"}
           <label class="field">{t("weight")}<input type="number" min="1" max="65535" required bind:value={fields.weight} /></label>
@@ -113,15 +136,18 @@
     {#if stillOut}
       <button class="button main" onclick={close}>{t("close")}</button>
     {:else}
-      {#if problem}<div class="problem"><Notice kind="bad" title={endangered ? t("last") : catalogText("failed")}>{endangered || problem}</Notice></div>{/if}
-      <!-- Not in the place of the main button, where a double click would press it. -->
       {#if endangered}
-        <button class="button danger" disabled={isRunning} onclick={() => run(() => drain(true))}>{t("force")}</button>
-      {:else if oldWeight}
-        <button class="button danger" disabled={isRunning} onclick={() => run(resetWeight)}>{t("reset")}</button>
+        <div class="problem"><Notice kind="bad" title={t("last")}>{endangered}</Notice></div>
+      {:else if writer.setback}
+        <div class="problem"><WriteProblem {writer} refused={catalogText("failed")} /></div>
+      {/if}
+      {#if endangered}
+        <button class="button danger" disabled={writer.isRunning} onclick={drainAnyway}>{t("force")}</button>
+      {:else if present?.Kind === "weight"}
+        <button class="button danger" disabled={writer.isRunning} onclick={() => run(resetWeight, null)}>{t("reset")}</button>
       {/if}
       <button class="button push" onclick={() => (drop(), close())}>{catalogText("cancel")}</button>
-      <button class="button main" form="steering" disabled={isRunning}>{t(action === "weight" ? "save" : action)}</button>
+      <button class="button main" form="steering" disabled={writer.isRunning}>{t(action === "weight" ? "save" : action)}</button>
     {/if}
   {/snippet}
 </Dialog>

@@ -1,18 +1,13 @@
 <script lang="ts">
-  import { moment } from "../../lib/shown";
-  import { nameOf } from "../../pages/timeline/entries";
   import Ago from "../Ago.svelte";
   import { t as catalogText } from "../catalog/words";
   import SteeringButtons from "./SteeringButtons.svelte";
-  import { keyOf, maintCommand, titleOf, type Drain, type Row, type Steering, type Weight } from "./steering.svelte";
+  import { factsOf, keyOf, maintCommand, titleOf, type Row, type Steering } from "./steering.svelte";
   import { t } from "./words";
 
   const { steering, title, rows }: { steering: Steering; title: string; rows: Row[] } = $props();
 
   let count = $state(5);
-
-  const facts = ({ Label, Reason, ExpiresAt, Author }: Pick<Weight, "Reason" | "Author"> & Partial<Pick<Drain, "Label" | "ExpiresAt">>) =>
-    [Label, Reason, ExpiresAt && t("until", { time: moment(Date.parse(ExpiresAt)) }), nameOf(Author) && t("by", { author: nameOf(Author) })].filter(Boolean);
 </script>
 
 {#if rows.length}
@@ -34,7 +29,7 @@
               <p class="faint small">{row.Reason}</p>
               <p class="faint small">{t("endOn", { node: row.Node })} <code>{maintCommand(row)}</code></p>
             {:else}
-              <p class="faint small">{[...facts(row), ""].join(" · ")}<Ago at={new Date(row.Time)} /></p>
+              <p class="faint small">{[...factsOf(row), ""].join(" · ")}<Ago at={new Date(row.Time)} /></p>
             {/if}
           </div>
           {#if row.Kind !== "maintenance"}<div class="row"><SteeringButtons {steering} target={row} only={row.Kind} /></div>{/if}

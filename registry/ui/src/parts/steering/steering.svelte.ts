@@ -5,6 +5,9 @@ import { get, getIfSupported } from "../../lib/api";
 import { isMaintenance, type Check } from "../../lib/catalog";
 import { Reloaded } from "../../lib/reloaded.svelte";
 import type { Api } from "../../lib/schema";
+import { moment } from "../../lib/shown";
+import { GROUPS, nameOf } from "../../pages/timeline/entries";
+import { onEntry } from "../../pages/timeline/feed.svelte";
 import { t } from "./words";
 
 export const TARGET = ["Service", "ServiceID", "Node", "Zone"] as const;
@@ -28,6 +31,9 @@ export const WEIGHTS = "/v1/weights";
 export const keyOf = (target: Target): string => JSON.stringify(TARGET.map((name) => target[name] ?? "")).toLowerCase();
 
 export const titleOf = (target: Target): string => TARGET.flatMap((name) => (target[name] ? `${t(name)} ${target[name]}` : [])).join(" · ");
+
+export const factsOf = ({ Label, Reason, ExpiresAt, Author }: Pick<Weight, "Reason" | "Author"> & Partial<Pick<Drain, "Label" | "ExpiresAt">>) =>
+  [Label, Reason, ExpiresAt && t("until", { time: moment(Date.parse(ExpiresAt)) }), nameOf(Author) && t("by", { author: nameOf(Author) })].filter(Boolean);
 
 export function denialOf({ Service, Node }: Target): string {
   return Service ? writeDenial("service", Service) : writeDenial("node", Node, Node ? "name" : "all");
@@ -63,7 +69,13 @@ async function readMaintenance(service?: string): Promise<Maintenance[]> {
     .map(({ ServiceName, ServiceID, Node, Notes }) => ({ Kind: "maintenance", Service: ServiceName, ServiceID, Node, Zone: "", Reason: Notes }));
 }
 
-async function read(service?: string): Promise<{ rows: Row[]; isSupported: boolean }> {
+/** The drain or the weight of exactly this target. */
+export function rowOf<Kind extends "drain" | "weight">(rows: Row[] | undefined, kind: Kind, target: Target) {
+  const key = keyOf(target);
+  return rows?.find((each): each is Extract<Row, { Kind: Kind }> => each.Kind === kind && keyOf(each) === key);
+}
+
+export async function read(service?: string): Promise<{ rows: Row[]; isSupported: boolean }> {
   const [drains, maintenance, weights] = await Promise.all([
     getIfSupported<Api["DrainObject"][]>(DRAINS, { service }),
     readMaintenance(service),
@@ -77,26 +89,29 @@ async function read(service?: string): Promise<{ rows: Row[]; isSupported: boole
   return { rows, isSupported: drains.value !== null };
 }
 
-/** Call `reload` when the catalog changes. With `service`, the rows of other services are left out. */
+/** The page must use `followWithTimeline`. With `service`, the rows of other services are left out. */
 export class Steering extends Reloaded<Awaited<ReturnType<typeof read>>> {
-  /** What the open dialog does. */
-  asked = $state.raw<{ action: Action; target: Target } | null>(null);
+  /** What the open dialog does. `weight` is the weight that counts now, wherever it comes from. */
+  asked = $state.raw<{ action: Action; target: Target; weight?: number } | null>(null);
 
   constructor(service?: string) {
     super(async () => ({ value: await read(service) }));
+    onEntry(GROUPS.maintenance, this.reload);
   }
 
-  /** The drain, the maintenance and the weight of exactly this target. */
-  of(target: Target): Row[] {
-    const key = keyOf(target);
-    return this.value?.rows.filter((each) => keyOf(each) === key) ?? [];
+  /** Returns the first of these targets that has a drain or a weight, or else the first of all. */
+  deciding(kind: "drain" | "weight", targets: Target[]): Target {
+    return targets.find((target) => rowOf(this.value?.rows, kind, target)) ?? targets[0]!;
   }
 
   drainOf(target: Target): Drain | undefined {
-    return this.of(target).find((each) => each.Kind === "drain");
+    return rowOf(this.value?.rows, "drain", target);
   }
 
-  weightOf(target: Target): Weight | undefined {
-    return this.of(target).find((each) => each.Kind === "weight");
+  /** Whether the whole node is drained, by its name or by its zone. */
+  isDrained(Node: string, Zone: string): boolean {
+    return this.#drained.has(keyOf({ Node })) || (!!Zone && this.#drained.has(keyOf({ Zone })));
   }
+
+  readonly #drained = $derived(new Set(this.value?.rows.filter((each) => each.Kind === "drain").map(keyOf)));
 }

@@ -31,6 +31,9 @@ export const t = words(
     endOn: "To end the maintenance, run on {node}:",
     noMatch: "Saved, but no instance matches yet",
     unknown: "Drains, maintenance and weights cannot be read",
+    present: "Now:",
+    noWeight: "No weight is set",
+    noDrain: "Not drained",
   },
   {
     outOfService: "已停止服务",
@@ -62,5 +65,8 @@ export const t = words(
     endOn: "要结束维护，请在 {node} 上运行：",
     noMatch: "已保存，但目前没有匹配的实例",
     unknown: "无法读取摘流、维护和权重",
+    present: "当前：",
+    noWeight: "未设置权重",
+    noDrain: "未摘流",
   },
 );
