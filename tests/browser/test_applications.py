@@ -399,8 +399,7 @@ def test_a_release_of_somebody_else_is_not_taken_for_the_lost_one(page, admin, a
 
 
 def test_a_failure_is_shown_beside_a_waiting_release(page, admin, agent, inspect):
-    release(admin, "mail", "First release", 5)
-    policy = "rollout: {approval: [eu]}"
+    policy = "layout: folders\nrollout: {approval: [eu]}"
     files = {"registry.yaml": policy, "mail/prod.yaml": "a: 1", "mail/eu.yaml": "a: 1"}
     served = apply(admin, Repository="mail", Files=files, Message="Ask for approval")
     client_of(agent).put(f"/v1/release/approve/{served}")
