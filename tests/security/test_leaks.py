@@ -101,7 +101,7 @@ def test_the_live_log_hides_names_from_a_weak_token(search: LeakSearch) -> None:
         wait_until(lambda: _is_last_handler(search), lambda: "its end")
 
 
-_list_keys = KvKeys.rows_as
+_list_keys = KvKeys.pages_as
 
 
 def _unfiltered(query: KvKeys, permissions: Permissions, reader: Any) -> Any:
@@ -120,7 +120,7 @@ def _logging(query: KvGet, permissions: Permissions, reader: Any) -> None:
 @pytest.mark.parametrize(
     ("kind", "method", "faulty", "line", "report"),
     [
-        (KvKeys, "rows_as", _unfiltered, "GET /v1/kv/?keys", "key in the answer"),
+        (KvKeys, "pages_as", _unfiltered, "GET /v1/kv/?keys", "key in the answer"),
         (KvGet, "authorize", _only_if_it_exists, "GET /v1/kv/<key>", "tells existence"),
         (KvGet, "authorize", _logging, "GET /v1/kv/<key>", "secret in the log"),
         (KvSet, "authorize", any_token, "PUT /v1/kv/<key>", "changed"),

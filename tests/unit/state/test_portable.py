@@ -34,10 +34,30 @@ STABLE = re.compile(
     r"|re\.(compile|fullmatch|sub|Match|Pattern|VERBOSE|DOTALL|MULTILINE)"
 )
 
+#: These only limit or guard the caches of lists. A command's reader has no cache.
+_OF_CACHES = (
+    "runtime.memory:_read open",
+    "runtime.memory:_read os.fsdecode",
+    "runtime.memory:_read strip",
+    "runtime.memory:cgroup_limits int",
+    "runtime.memory:cgroup_limits isdigit",
+    "runtime.memory:cgroup_limits pathlib.PurePosixPath",
+    "runtime.memory:cgroup_limits splitlines",
+    "runtime.memory:limit_bytes os.sysconf",
+    "state.lists.kept:KeptLists.__init__ threading.Lock",
+    "state.lists.kept:KeptLists._store id",
+    "state.lists.memory:PageMemory.__init__ threading.Lock",
+    "state.lists.memory:PageMemory.note_list hash",
+    "state.lists.sources:Source.size repr",
+    "state.lists.written:WrittenKeys.__init__ threading.Lock",
+)
+
 #: Uses that cannot change a result, each with its reason.
 HARMLESS = {
+    **dict.fromkeys(_OF_CACHES, "only for the caches of lists"),
     "spelling:closest_name casefold": "only suggests a name in the error of a query",
-    "state.catalog.queries:FindAddress._owners lower": "of bytes",
+    "state.lists.pages:page_decoder types.GenericAlias": "only names the type `list[row]`",
+    "state.lists.pages:pages_by_content hash": "decides where pages end, not their rows or order",
     "values.catalog:ip_of socket.AF_INET": "only for the topic `names`, which has no row",
     "values.catalog:ip_of socket.AF_INET6": "the same",
     "values.catalog:ip_of socket.inet_pton": "the same",
@@ -121,6 +141,7 @@ def test_the_state_uses_nothing_that_differs_between_pythons() -> None:
     writers = [*commands, *listeners, Name("registry.state.subjects", "note_subjects")]
     queries = [Name(each.__module__, each.__name__) for each in SCHEMA.queries]
     reading = {"run", "run_as", "rows", "rows_as", "topics", "authorize", "visible"}
+    reading |= {"source", "index", "fits", "pages_as"}  # of a `PagedList`
     found = faults_from(writers, {"apply"}, only_case=False)
     found |= faults_from(queries, reading, only_case=True)
     assert found <= HARMLESS.keys(), "\n".join(sorted(found - HARMLESS.keys()))
