@@ -70,6 +70,7 @@ from registry.state.catalog.queries import (
     ServiceNodes,
     add_tags,
     by_name,
+    sorted_tags,
 )
 from registry.state.catalog.sources import ServiceInstance, Tagged
 from registry.state.lists.pages import Pages, size_of_objects
@@ -200,7 +201,7 @@ async def tags_by_name(
     parts = await filtered_pages(instances, by_name, fits, tagged, size_of_objects)
     tags: dict[str, list[str]] = {}
     await collected(map(partial(add_tags, tags), parts))
-    return dict(sorted(tags.items()))
+    return dict(await collected(sorted_tags(tags)))
 
 
 @routes.get("/v1/catalog/service/", SERVICE, *READ, CACHED, TAG, NEAR, NODE_META, FILTER)

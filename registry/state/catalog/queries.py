@@ -5,7 +5,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import override
 
 import msgspec
@@ -63,6 +63,7 @@ from registry.state.lists.query import PagedList, paced, selection
 from registry.state.lists.sources import Records, Source
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
+from registry.storage.throttled import through
 from registry.values.catalog import Node, Service
 
 #: The servers' own service. It does not count as billable.
@@ -116,10 +117,14 @@ def by_name(services: Iterable[Service | Tagged]) -> list[Tagged]:
 
 
 def add_tags(tags: dict[str, list[str]], part: list[Tagged]) -> None:
-    """Add a result of `by_name`. The tags of each service stay sorted."""
+    """Add a result of `by_name`. `sorted_tags` removes the duplicates."""
     for each in part:
-        own = each.tags or ()
-        tags[each.name] = sorted({*tags[each.name], *own}) if each.name in tags else list(own)
+        tags.setdefault(each.name, []).extend(each.tags or ())
+
+
+def sorted_tags(tags: dict[str, list[str]]) -> Iterator[tuple[str, list[str]]]:
+    """Yield the names in order, each with its distinct tags in order."""
+    return ((name, sorted(set(tags[name]))) for name in sorted(tags))
 
 
 class ListServices(
@@ -171,7 +176,7 @@ class ListServices(
         for piece in paced(reader, pages.drain()):
             add_tags(tags, pages.shared_rows(piece))
         index = max_index(reader, "services", *(("nodes",) if self.node_meta else ()))
-        return index, dict(sorted(tags.items()))
+        return index, dict(through(reader, sorted_tags(tags)))
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:

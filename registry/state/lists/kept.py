@@ -41,8 +41,8 @@ class _List:
     index: int
     #: They cover the keys of the source, in order.
     parts: list[Page | KeyRange]
-    tables: frozenset[bytes] = frozenset()
-    size: int = 0
+    tables: frozenset[bytes]
+    size: int
 
 
 class KeptLists:
@@ -89,7 +89,7 @@ class KeptLists:
         with self._lock:
             known = self._lists.use(source.name)
         if known is None or source.replaces(known.source):
-            return _List(source, index, [whole_range(source)])
+            return _List(source, index, [whole_range(source)], frozenset(), source.size)
         parts = known.parts.copy()  # before `tables`: another thread may be adding a page
         tables = known.tables
         count_max = min(_CHANGES_MIN + _CHANGES_PER_PAGE * len(parts), _CHANGES_MAX)
@@ -97,7 +97,7 @@ class KeptLists:
         written = self.written.after(min(index, known.index), tables, count_max)
         if written is None or written:
             parts = list(_without_outdated(parts, written, reader))
-        size = sum([part.size for part in parts if isinstance(part, Page)])
+        size = source.size + sum([part.size for part in parts if isinstance(part, Page)])
         self._store(kept := _List(source, index, parts, tables, size))
         return kept
 

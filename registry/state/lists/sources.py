@@ -27,6 +27,9 @@ _STORED_BYTES_MAX: Final = 256 * 1024
 #: The estimated memory of a page, and of a key or range that it has read, without their bytes.
 _PAGE_BYTES, _KEY_BYTES = 640, 80
 
+#: The most memory that the fields of a source take for each character of their `repr`.
+_CHARACTER_BYTES: Final = 16
+
 #: How many looked-up rows are reused from page to page, such as the nodes of many services.
 _LOOKUPS_MAX: Final = 4096
 
@@ -58,6 +61,11 @@ class Source[Item](msgspec.Struct, frozen=True):
     def name(self) -> Hashable:
         """A server keeps the pages of one source for each name."""
         return self
+
+    @property
+    def size(self) -> int:
+        """The estimated memory of the source itself. A caller can choose fields of any length."""
+        return _CHARACTER_BYTES * len(repr(self))
 
     def replaces(self, other: Source[Item]) -> bool:
         """Whether the pages of another source with the same name are of no use to this one."""
@@ -229,7 +237,7 @@ def read_pages(source: Source[Any], reader: Reader, part: KeyRange) -> Iterator[
 
 def _read_ahead(stored: Iterator[Pair], pairs: list[Pair], count: int) -> bool:
     """Fill `pairs` up to `count`, or until they are large. Returns False at the range's end."""
-    size = sum(len(raw) for _, raw in pairs)
+    size = _stored_bytes(pairs)
     for pair in islice(stored, max(0, count - len(pairs))):
         pairs.append(pair)
         size += len(pair[1])
@@ -250,12 +258,23 @@ def _page(
     keys, ranges = recorder.keys, recorder.ranges
     size = _PAGE_BYTES + len(encoded) + sum(map(len, keys)) + _KEY_BYTES * len(keys)
     size += sum(2 * (_KEY_BYTES + len(first)) for first, _ in ranges)
-    usual_rows = max(1, len(pairs) * USUAL_BYTES // size) if pairs else _FIRST_ROWS
-    usual_rows = min(usual_rows, source.rows_max)
+    usual_rows = min(_usual_rows(pairs, size), source.rows_max)
     note = source.note(pairs, encoded) if pairs else 0
     return Page(
         start, stop, pieces, note, len(pairs), size, usual_rows, frozenset(keys), tuple(ranges)
     )
+
+
+def _usual_rows(pairs: list[Pair], size: int) -> int:
+    """Return how many of such rows fill a page, by its memory or else by its stored bytes."""
+    if not pairs:
+        return _FIRST_ROWS
+    by_memory = len(pairs) * USUAL_BYTES // size
+    return max(1, min(by_memory, len(pairs) * _STORED_BYTES_MAX // (1 + _stored_bytes(pairs))))
+
+
+def _stored_bytes(pairs: list[Pair]) -> int:
+    return sum([len(raw) for _, raw in pairs])
 
 
 # Helpers for `Source.scan` and `Source.read`

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import tracemalloc
 
 import pytest
 
@@ -21,7 +22,7 @@ from registry.server.long_reads import answer_on_snapshot, run_query
 from registry.server.reads.filters import compile_expression
 from registry.server.views import rows as view_rows
 from registry.state.base import ReadOptions, ReadResult
-from registry.state.catalog import fail_open, summaries
+from registry.state.catalog import fail_open, queries, summaries
 from registry.state.catalog.addresses import FindAddress
 from registry.state.catalog.commands import Register
 from registry.state.catalog.coordinates import NodeCoordinate, UpdateCoordinates
@@ -54,11 +55,12 @@ SOME = Permissions([AclRule(each, "n0001", True, "deny") for each in ("node", "k
 
 
 @pytest.fixture(autouse=True)
-def _small_pages():
+def constants():
+    """Makes pages small. A test that changes one of these constants again must use this fixture."""
     PAGE_MEMORY.clear()
     with small_pages() as patch:
         patch.setattr(long_reads, "FIRST_SLICE_S", math.inf)
-        yield
+        yield patch
     PAGE_MEMORY.clear()
 
 
@@ -130,6 +132,8 @@ async def test_a_read_after_one_write_handles_a_few_rows(token, monkeypatch):
     monkeypatch.setattr(Permissions, "allows", counting(Permissions.allows, checked))
     monkeypatch.setattr(encoder, "_deflated", counting(encoder._deflated, compressed))
     for query in LISTS:
+        if query == NodeHealth() and token is SOME:
+            continue  # it has no pages for this token, because one row may hide many services
         costs = []
         for version in 1, 2, 3:
             replica.apply_all(changes(150, version))
@@ -170,6 +174,18 @@ async def test_filtered_services_convert_only_the_changed_instances(monkeypatch)
         shown.clear()
         assert await catalog.tags_by_name(read(replica, ListInstances())[0], fits) == {"web": tags}
     assert 0 < len(shown) < 10
+
+
+async def test_the_tags_of_a_service_are_not_sorted_again_for_each_page(monkeypatch):
+    replica = Replica()
+    services = (Service(id="web", name="web", tags=(f"{number:03}",)) for number in range(ROWS))
+    replica.apply_all([Register(node=it.tags[0], address="::1", service=it) for it in services])
+    sorts = []
+    monkeypatch.setattr(queries, "sorted", counting(sorted, sorts), raising=False)
+    expected = {"web": [f"{number:03}" for number in range(ROWS)]}
+    assert read(replica, ListServices())[0] == expected
+    assert await catalog.tags_by_name(read(replica, ListInstances())[0], None) == expected
+    assert sum(len(items) for (items,) in sorts) < 5 * ROWS
 
 
 async def test_a_list_by_distance_encodes_only_what_has_changed(monkeypatch):
@@ -221,6 +237,18 @@ def test_the_first_listing_of_a_directory_skips_its_subdirectories():
     pages, stored = read(replica, KvKeys(prefix=b"a/", separator=b"/"))
     assert list(pages.rows()) == [b"a/0/", b"a/1/"]
     assert stored < 20
+
+
+def test_the_keys_of_large_values_are_not_all_read_again(constants):
+    constants.setattr(sources, "_STORED_BYTES_MAX", 3000)
+    constants.setattr(sources, "USUAL_BYTES", 24_000)
+    constants.setattr("registry.state.key_listings._Names.rows_max", 512)
+    replica = Replica()
+    replica.apply_all([KvSet(key=b"%03d" % number, value=bytes(900)) for number in range(ROWS)])
+    for version in 1, 2, 3:
+        replica.apply(KvSet(key=b"150", value=bytes(900), flags=version))
+        stored = read(replica, KvKeys())[1]
+    assert stored < 10
 
 
 def test_a_token_whose_use_is_recorded_has_each_row_checked_in_each_read():
@@ -296,6 +324,20 @@ def test_the_lists_of_deleted_data_and_of_unknown_names_are_not_kept(monkeypatch
         replica.apply(KvDeleteTree(prefix=b"%d/" % number))
         read(replica, ServiceHealth(name=f"none-{number}"))
     assert replica.machine.lists.size < 2.5 * 2**20
+
+
+def test_the_options_of_kept_lists_count_as_their_memory(monkeypatch):
+    monkeypatch.setattr(memory, "limit_bytes", lambda: 32 << 20)
+    replica = filled(1)
+    tracemalloc.start()
+    try:
+        for number in range(200):
+            meta = {"rack": f"{number:050000}"}
+            read(replica, ChecksInState(state="any", node_meta=meta), Permissions())
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert held < memory.kept_bytes_max()
 
 
 async def test_an_agent_with_little_memory_keeps_the_beginning_of_a_long_list(monkeypatch):
