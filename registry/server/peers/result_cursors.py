@@ -57,7 +57,7 @@ class ResultCursors:
             caller.on_end.append(lambda: self._forget(caller))
         handle = new_handle()
         pieces = pages.pieces
-        content_id = id(pieces[0]) if pieces else 0
+        content_id = hash(tuple(map(id, pieces)))  # different results may share some pages
         memory = Claim(self._memory, current_caller.get(), partial(self._drop, caller, handle))
         self._cursors[caller][handle] = _Cursor(
             pieces, self._expiry(caller, handle), memory, content_id

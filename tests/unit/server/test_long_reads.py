@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from itertools import pairwise
 from typing import Any
@@ -238,6 +238,18 @@ class TestResultCursors:
         assert cursors.fetch(caller, handles[-1])
         with pytest.raises(TimedOut):
             cursors.fetch(caller, handles[0])
+
+    @pytest.mark.parametrize("is_same", [True, False], ids=["all pages", "the first page"])
+    async def test_cursors_divide_their_memory_only_if_they_share_all_pages(
+        self, caller: RemoteClient, monkeypatch: pytest.MonkeyPatch, is_same: bool
+    ) -> None:
+        monkeypatch.setattr(result_cursors, "BYTES_MAX", 16 << 20)
+        cursors = ResultCursors()
+        first, second = b"first", bytes(1 << 20)
+        rests = (second if is_same else bytes(1 << 20) for _ in range(20))
+        handles = [cursors.open(caller, Pages(page_decoder(bytes), [first, it])) for it in rests]
+        with nullcontext() if is_same else pytest.raises(TimedOut):
+            assert all(cursors.fetch(caller, each) for each in handles)
 
     async def test_pages_are_dropped_when_the_caller_disconnects(
         self, caller: RemoteClient
