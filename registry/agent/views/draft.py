@@ -78,6 +78,10 @@ class Draft:
                 self._end_page()
                 self._next_pages.append(page)
                 continue
+            if is_whole and 0 < len(page.piece) < 2 * USUAL_BYTES:
+                # Dividing this page would leave a few rows again, and so change all later pages.
+                self._append(page.rows, len(page.piece))
+                continue
             rows = page.rows[max(0, start - starts[at]) : stop - starts[at]]
             if not self._has_pages:
                 self._next_rows += rows

@@ -12,6 +12,7 @@ from registry.state.base import Query, ReadResult
 from registry.state.catalog.queries import ListServices
 from registry.state.key_listings import KvKeys
 from registry.state.lists.pages import Pages, encode_pages, page_decoder, pages_in
+from registry.state.lists.sources import USUAL_BYTES
 
 
 async def content(index: int, value: Any) -> Content:
@@ -63,6 +64,25 @@ async def test_unchanged_pages_stay_the_same() -> None:
         draft.add(piece)
     assert len(set(value.pages.pieces) - set(draft.value.pages.pieces)) == 1
     assert list(pages_in(draft.value).rows()) == draft.value == [*rows[:500], b"new", *rows[500:]]
+
+
+async def test_a_page_that_overflows_does_not_shift_all_later_pages() -> None:
+    rows = [b"%05d" % (10 * number) * 20 for number in range(6000)]
+    old = await content(0, [])
+    value: Any = []
+    changed = []
+    for index in range(1, 60):
+        new = await content(index, rows)
+        draft = Draft(KvKeys(), value)
+        for piece in pieces(0, [await edits_between(old, new)]):
+            draft.add(piece)
+        if value:
+            changed.append(len(set(draft.value.pages.pieces) - set(value.pages.pieces)))
+        old, value = new, draft.value
+        assert value == rows
+        rows = sorted([*rows, b"%05d" % index * 21])
+    assert max(changed) <= 3
+    assert max(map(len, value.pages.pieces)) < 3 * USUAL_BYTES
 
 
 async def test_only_the_changed_row_is_sent_and_a_whole_result_comes_in_pieces() -> None:
