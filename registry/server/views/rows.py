@@ -204,5 +204,8 @@ def _merged(steps: Iterable[Edit]) -> Iterator[Edit]:
 
 async def edits_between(old: Content, new: Content) -> list[Edit]:
     """Return the steps that build `new` from `old`. For long results it uses the background."""
-    groups = await collected(edits(old.parts, new.parts))
-    return list(_merged(chain.from_iterable(groups)))
+    steps: list[Edit] = []
+    for group in await collected(edits(old.parts, new.parts)):
+        steps[-1:] = _merged(steps[-1:] + group[:1])  # the runs within a group are already joined
+        steps += group[1:]
+    return steps
