@@ -9,7 +9,7 @@ Beside the hooks of all plugins (`registry.hooks`), a feature has one hook for e
 
     registry.state.extensions    modules with tables, commands and queries
     registry.server.extensions   calls, writes and leader tasks
-    registry.agent.extensions    tasks, sync steps, lookups, query caches and metrics
+    registry.agent.extensions    tasks, sync steps, lookups and metrics
     registry.http.extensions     routes, mounts, interceptors and topics of the stream
 
 `plugin` is imported before the agent opens its ports. So it imports the other modules of its
