@@ -21,6 +21,9 @@ PIECE_BYTES: Final = 64 << 10
 #: Estimated overhead of an edit, in addition to the bytes of its row.
 _EDIT_BYTES: Final = 16
 
+#: A run costs an agent as much as a row of this size, because the agent must encode a page again.
+_RUN_BYTES: Final = 512
+
 
 class _Step(NamedTuple):
     base: bytes  # the digest of the result to which the edits apply
@@ -30,6 +33,11 @@ class _Step(NamedTuple):
 
 def size_of(edits: Iterable[Edit]) -> int:
     return sum([_EDIT_BYTES + (len(edit) if type(edit) is bytes else 0) for edit in edits])
+
+
+def work_of(edit: Edit) -> int:
+    """An agent's work for an edit, as the bytes of rows that it decodes in the same time."""
+    return _EDIT_BYTES + len(edit) if type(edit) is bytes else _RUN_BYTES
 
 
 class History:
@@ -76,5 +84,5 @@ def pieces(view: int, steps: Iterable[Sequence[Edit]]) -> Iterator[Piece]:
                 edits = []
                 size = 0
             edits.append(edit)
-            size += _EDIT_BYTES + (len(edit) if type(edit) is bytes else 0)
+            size += work_of(edit)
         yield Piece(view, edits, is_last=True)

@@ -28,7 +28,7 @@ from registry.runtime.tasks import is_set_within, task_group
 from registry.server.acl.authorizer import Authorizer, ResolvedToken
 from registry.server.consensus import Consensus
 from registry.server.reads.read_runner import Reads
-from registry.server.views.history import pieces, size_of
+from registry.server.views.history import pieces, work_of
 from registry.server.views.messages import (
     FOLLOWS_MAX,
     HEARTBEAT_S,
@@ -239,7 +239,7 @@ class _Subscription:
         while size < ANSWER_BYTES:
             if (update := next(self._sending, None)) is not None:
                 updates.append(update)
-                size += size_of(update.edits) if type(update) is Piece else 0
+                size += sum(map(work_of, update.edits)) if type(update) is Piece else 0
             elif self._due:
                 self._sending_view = view = self._due.popitem(last=False)[0]
                 self._sending = self._updates_of(view)

@@ -95,3 +95,9 @@ async def test_only_the_changed_row_is_sent_and_a_whole_result_comes_in_pieces()
     whole = list(pieces(0, history.steps_from(b"unknown")))
     assert [row for piece in whole for row in piece.edits] == new.rows
     assert max(size_of(piece.edits) for piece in whole) < PIECE_BYTES + 2000
+
+
+async def test_a_new_order_comes_in_pieces_of_few_runs() -> None:
+    rows = [b"%04d" % number for number in range(1000)]
+    steps = await edits_between(await content(1, rows), await content(2, rows[::-1]))
+    assert max(len(piece.edits) for piece in pieces(0, [steps])) < 200
