@@ -37,7 +37,8 @@ class Draft:
     def __init__(self, query: Query, value: Any) -> None:
         """`value` is the view's current value, which the draft never modifies."""
         self._kind = type(query)
-        self._has_pages = isinstance(query, PagedList) and query.agents_keep_pages
+        #: The query, if its result has pages.
+        self._paged = query if isinstance(query, PagedList) and query.agents_keep_pages else None
         self._name = encode(query)
         pages = [_Page(b"", list(rows_of(value)))]
         if isinstance(value, PagedRows):
@@ -83,7 +84,7 @@ class Draft:
                 self._append(page.rows, len(page.piece))
                 continue
             rows = page.rows[max(0, start - starts[at]) : stop - starts[at]]
-            if not self._has_pages:
+            if not self._paged:
                 self._next_rows += rows
                 continue
             for some in batched(rows, _ROWS_AT_ONCE, strict=False):
@@ -92,12 +93,13 @@ class Draft:
     def _append(self, rows: Iterable[Any], size: int) -> None:
         self._next_rows += rows
         self._next_bytes += size
-        if self._has_pages and self._next_bytes >= USUAL_BYTES:
+        if self._paged and self._next_bytes >= USUAL_BYTES:
             self._end_page()
 
     def _end_page(self) -> None:
         if rows := self._next_rows:
-            self._next_pages.append(_Page(encode(rows) if self._has_pages else b"", rows))
+            is_kept = self._paged and not self._paged.has_secrets(rows)
+            self._next_pages.append(_Page(encode(rows) if is_kept else b"", rows))
         self._next_rows = []
         self._next_bytes = 0
 
@@ -105,7 +107,7 @@ class Draft:
     def value(self) -> Any:
         """The view's value after the last update that has arrived in full."""
         parts = [page.rows for page in self._pages]
-        if not (self._has_pages and all(page.piece for page in self._pages)):
+        if not (self._paged and all(page.piece for page in self._pages)):
             return value_of(self._kind, list(chain.from_iterable(parts)))
         pieces = (page.piece for page in self._pages)
         pages = Pages(pages_decoder(self._kind), pieces, is_shared=True)

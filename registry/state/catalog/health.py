@@ -179,6 +179,10 @@ class ChecksInState(_CheckList, tag="health-state", frozen=True, kw_only=True):
         return index, Pages(checks.decode, encode_pages(rows))  # not shared, so not cached
 
     @override
+    def has_secrets(self, rows: list[Check]) -> bool:
+        return any(row.shows_credentials for row in rows)
+
+    @override
     def run(self, reader: Reader) -> tuple[int, list[Check]]:
         index, checks = self._checks(ALL_PERMISSIONS, reader)
         return index, list(through(reader, checks.rows()))

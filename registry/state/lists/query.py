@@ -36,6 +36,10 @@ class PagedList[Row](Listing[Row], frozen=True, kw_only=True):
         """Return the test for the rows that the query's options select, or None for all rows."""
         return None
 
+    def has_secrets(self, rows: list[Row]) -> bool:
+        """Whether these rows are an exception to `agents_keep_pages`."""
+        return False
+
     def reads_all(self, permissions: Permissions) -> bool:
         """Whether `visible` returns all rows unchanged, so that no page has to be decoded."""
         resources = self.filtered_by

@@ -9,10 +9,12 @@ from registry.agent.views.draft import Draft
 from registry.server.views.history import PIECE_BYTES, STEPS_MAX, History, pieces, size_of
 from registry.server.views.rows import Content, Run, content_of, edits_between
 from registry.state.base import Query, ReadResult
+from registry.state.catalog.health import ChecksInState
 from registry.state.catalog.queries import ListServices
 from registry.state.key_listings import KvKeys
 from registry.state.lists.pages import Pages, encode_pages, page_decoder, pages_in
 from registry.state.lists.sources import USUAL_BYTES
+from registry.values.catalog import Check
 
 
 async def content(index: int, value: Any) -> Content:
@@ -64,6 +66,16 @@ async def test_unchanged_pages_stay_the_same() -> None:
         draft.add(piece)
     assert len(set(value.pages.pieces) - set(draft.value.pages.pieces)) == 1
     assert list(pages_in(draft.value).rows()) == draft.value == [*rows[:500], b"new", *rows[500:]]
+
+
+@pytest.mark.parametrize("shows_credentials", [False, True])
+async def test_checks_with_credentials_are_not_cached_beyond_the_view(shows_credentials) -> None:
+    checks = [Check(check_id="c", shows_credentials=shows_credentials)]
+    draft = Draft(ChecksInState(state="any"), [])
+    for piece in pieces(0, [await edits_between(await content(1, []), await content(2, checks))]):
+        draft.add(piece)
+    assert draft.value == checks
+    assert (pages_in(draft.value) is None) == shows_credentials
 
 
 async def test_a_page_that_overflows_does_not_shift_all_later_pages() -> None:
