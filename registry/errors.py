@@ -470,7 +470,7 @@ class DamagedStore(Corrupt):
 
     def __init__(self, files: object, reason: str, store: object = "`store`") -> None:
         super().__init__(
-            f"{files} is damaged or missing ({reason}). Move the directory {store} out of the data "
+            f"{files} is corrupt or missing ({reason}). Move the directory {store} out of the data "
             "directory. If the other servers have a leader, start this server without -bootstrap: "
             "it gets the data from them. If it is the only server, start it and run `registry "
             "snapshot restore` with your last backup. Otherwise see `registry docs operations`"

@@ -88,4 +88,4 @@ def unpack(packed: bytes) -> Upload:
     try:
         return msgspec.msgpack.decode(zlib.decompress(packed), type=Upload)
     except (zlib.error, ValueError) as error:
-        raise InvalidInput("the files of the release are damaged") from error
+        raise InvalidInput("the files of the release are corrupt") from error

@@ -32,7 +32,7 @@ def checksum_error(path: Path, remedy: str) -> Corrupt:
     if not path.exists():
         return Corrupt(f"{path} is missing. Put it back, or delete {crc}, {remedy}")
     return Corrupt(
-        f"{path} is damaged. Put an intact copy back, or delete {path} and {crc}, {remedy}. "
+        f"{path} is corrupt. Put an intact copy back, or delete {path} and {crc}, {remedy}. "
         f"If you changed the file, delete only {crc.name}"
     )
 

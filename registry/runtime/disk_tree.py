@@ -67,8 +67,8 @@ class DiskTree(FileTree):
                 continue
             if self._git("ls-files", "--", f":(literal,icase){link.name}", folder=link.parent):
                 raise FilesError(
-                    f"{link} is a link in git that leads outside {top}, or to a hidden folder. "
-                    "If you mean that folder, name it by its own path"
+                    f"{link} is a link in git that leads outside {top}, or to a hidden directory. "
+                    "If you mean that directory, name it by its own path"
                 )
 
     @override

@@ -109,7 +109,7 @@ class FileTree(ABC):
     def validate_count(self) -> None:
         """Raise `FilesError` if `scan` has found no files, or over 10,000."""
         if self._has_too_many_files():
-            raise FilesError(f"{self._name} has over {PATHS_MAX} files: name a smaller folder")
+            raise FilesError(f"{self._name} has over {PATHS_MAX} files: name a smaller directory")
         if not (self.files or self.unreadable):
             raise FilesError(
                 f"{self._name} has no files: name the directory with the configuration"
@@ -119,7 +119,7 @@ class FileTree(ABC):
         """Raise `FilesError` if the files have over 64 MiB together. It reads no file."""
         if sum(map(self.size_of, self.files)) > _ALL_BYTES_MAX:
             limit = f"{_ALL_BYTES_MAX >> 20} MiB"
-            raise FilesError(f"{self._name} has over {limit}: name a smaller folder")
+            raise FilesError(f"{self._name} has over {limit}: name a smaller directory")
 
     def size_of(self, path: str) -> int:
         """Return the size of one of `files`, in bytes."""
@@ -262,13 +262,13 @@ class FileTree(ABC):
         if len(path) > _PATH_LENGTH_MAX or path.count("/") > _DEPTH_MAX:
             raise FilesError(
                 f"{shown_path(path)} has over {_PATH_LENGTH_MAX} characters or {_DEPTH_MAX} levels "
-                "of folders: move or delete it"
+                "of directories: move or delete it"
             )
 
     def _count_entries(self, count: int) -> None:
         self._entries_left -= count
         if self._entries_left < 0:
-            raise FilesError(f"{self._name} has too many entries: name a smaller folder")
+            raise FilesError(f"{self._name} has too many entries: name a smaller directory")
 
 
 def shown_path(path: str) -> str:

@@ -13,7 +13,7 @@ READ_BYTES_MAX: Final = 1 << 20
 #: What a damaged file can raise while it is read.
 TAR_ERRORS: Final = (tarfile.TarError, OSError, EOFError, zlib.error, ValueError, RecursionError)
 
-NO_ARCHIVE: Final = "the file is damaged or incomplete, or `snapshot save` did not write it"
+NO_ARCHIVE: Final = "the file is corrupt or incomplete, or `snapshot save` did not write it"
 
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 

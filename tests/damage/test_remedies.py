@@ -43,7 +43,7 @@ def refusal(agent: AgentProcess) -> str:
     assert not re.search("Traceback|panic", log), log
     if agent.is_running:
         return ""
-    assert (process.returncode, len(re.findall("is damaged|is missing", log))) == (1, 1), log
+    assert (process.returncode, len(re.findall("is corrupt|is missing", log))) == (1, 1), log
     return log.splitlines()[-1]
 
 

@@ -40,7 +40,7 @@ def test_the_last_line_has_the_table_and_the_remedy(tmp_path: Path, key: bytes, 
         assert process is not None
         assert process.wait(30) == 1
     log = agent.log_path.read_text()
-    assert f'the table "{table}" is damaged' in log.splitlines()[-1], log
+    assert f'the table "{table}" is corrupt' in log.splitlines()[-1], log
     assert "Move the directory" in log.splitlines()[-1]
     assert ("Traceback" in log, "hunter2" in log) == (False, False), log
 

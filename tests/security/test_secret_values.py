@@ -257,7 +257,7 @@ async def test_an_encrypted_value_is_bound_to_its_key(tmp_path: Path) -> None:
         (b"a", encrypted[:-1] + bytes([encrypted[-1] ^ 1])),
         (b"a", b"x"),
     ):
-        with pytest.raises(SecretUnavailable, match="damaged"):
+        with pytest.raises(SecretUnavailable, match="corrupt"):
             await encryptor.decrypt(key, raw)
 
 

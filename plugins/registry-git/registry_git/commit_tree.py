@@ -23,7 +23,7 @@ _LENGTH_MAX = 4096
 #: Stands for the folder of a checkout. No link can name it, so an absolute link leads outside.
 _TOP = "/top/"
 
-_DAMAGED = "the commit is damaged: check the repository with `git fsck`"
+_CORRUPT = "the commit is corrupt: check the repository with `git fsck`"
 
 
 class CommitTree(FileTree):
@@ -31,7 +31,7 @@ class CommitTree(FileTree):
 
     def __init__(self, folder: PurePosixPath, listing: bytes) -> None:
         """`listing` is the output of `git ls-tree -r -t -l -z` for `folder`."""
-        name = f"the folder {folder}" if folder.parts else "the repository"
+        name = f"the directory {folder}" if folder.parts else "the repository"
         super().__init__(name, (_TOP, *folder.parts))
         self._folders: dict[TreePath, dict[str, TreeEntry]] = {}
         self._ids: dict[TreePath, str] = {}
@@ -47,7 +47,7 @@ class CommitTree(FileTree):
         location = tuple(path.split("/"))
         is_valid = len(location[-1]) <= _LENGTH_MAX and {"", ".", ".."}.isdisjoint(location)
         if location in self._ids or not is_valid:
-            raise FilesError(_DAMAGED)
+            raise FilesError(_CORRUPT)
         entry = TreeEntry(_KINDS.get(mode, EntryKind.OTHER), int(size) if size.isdigit() else 0)
         self._folders.setdefault(location[:-1], {})[location[-1]] = entry
         self._ids[location] = object_id
@@ -67,7 +67,7 @@ class CommitTree(FileTree):
                     self._blobs[object_id] = stream.read(int(size))
                     stream.readline()
                 case _:
-                    raise FilesError(_DAMAGED)
+                    raise FilesError(_CORRUPT)
 
     @override
     def entries_of(self, folder: TreePath) -> Mapping[str, TreeEntry]:

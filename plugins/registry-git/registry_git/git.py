@@ -152,7 +152,7 @@ async def _read(repository: Repository, clone: Path) -> tuple[dict[str, bytes], 
     run = partial(_git, repository, clone)
     folder = f"HEAD:{'/'.join(repository.folder.parts)}"
     if await run("cat-file", "--batch-check=%(objecttype)", stdin=folder.encode()) != b"tree\n":
-        raise GitError(f"the commit has no folder {repository.path}")
+        raise GitError(f"the commit has no directory {repository.path}")
     listing = await run("ls-tree", "-r", "-t", "-l", "-z", folder)
     tree = await asyncio.to_thread(CommitTree, repository.folder, listing)
 

@@ -46,7 +46,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         if not _BRANCH.fullmatch(self.branch):
             raise ValueError("branch must be the name of one branch, such as main")
         if {"/", "//", "..", ".git"} & set(self.folder.parts):
-            raise ValueError("path must be a folder inside the repository, such as config")
+            raise ValueError("path must be a directory inside the repository, such as config")
         for field in ("ca_file", "ssh_key_file", "known_hosts_file"):
             if (file := getattr(self, field)) and not Path(file).is_absolute():
                 raise ValueError(f"{field} must be an absolute path")

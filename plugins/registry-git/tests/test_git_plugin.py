@@ -574,8 +574,8 @@ async def test_a_download_is_limited(host: GitHost, monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("names", "levels", "expected"),
     [
-        pytest.param([".."], 2, "is damaged", id="parent"),
-        pytest.param(["a", "a"], 1, "is damaged", id="twice"),
+        pytest.param([".."], 2, "is corrupt", id="parent"),
+        pytest.param(["a", "a"], 1, "is corrupt", id="twice"),
         pytest.param(["a" * 3000], 2, "over 4096 characters", id="long"),
         pytest.param([f"{n:0200}" for n in range(100)], 5, "too large", id="billions"),
     ],
@@ -653,7 +653,7 @@ async def test_a_lost_right_to_a_deleted_application_has_a_remedy(host: GitHost)
 @pytest.mark.parametrize("path", ["etc", "etc/ssl", "missing"])
 async def test_the_path_must_be_a_folder_of_the_commit(host: GitHost, path: str) -> None:
     host.push({"etc": Path("/etc")})
-    with pytest.raises(git.GitError, match=f"has no folder {path}"):
+    with pytest.raises(git.GitError, match=f"has no directory {path}"):
         await fetch(host, path=path)
 
 

@@ -336,7 +336,7 @@ def failure(directory: Path, error: sqlite3.Error) -> StorageError:
         return DiskFull(f"{where}: no room left on the device; make room and start again")
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
         return Corrupt(
-            f"{where}: the database is damaged ({error}): restore the directory from a backup, "
+            f"{where}: the database is corrupt ({error}): restore the directory from a backup, "
             "or empty it and rejoin as a new server"
         )
     return StorageError(f"{where}: {error}")

@@ -183,7 +183,7 @@ def _redacted(row: Any) -> Any:
 def _decode(content: bytes, owner: str, throttle: Throttle) -> StoredViews:
     body = content[len(_FORMAT + checksum(b"")) :]
     if not content.startswith(_FORMAT + checksum(body)):
-        raise ValueError("the file is damaged, or from another version")
+        raise ValueError("the file is corrupt, or from another version")
     file = msgpack.decode(body, type=_File)
     if file.owner != owner:
         raise ValueError("they are from another cluster, or different ACL settings")

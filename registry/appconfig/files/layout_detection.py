@@ -242,5 +242,6 @@ def _unknown_layout(path: str) -> InvalidInput:
     return InvalidInput(
         f"cannot tell the application and profile of {path[:255]!r}, because the directory does "
         f"not look like the folder layout (APP/default.yaml) or like Spring's: {ADVICE}. "
-        "Or write `layout: folders` there for folders without a default file, or `layout: spring`"
+        "Or write `layout: folders` there for directories without a default file, "
+        "or `layout: spring`"
     )

@@ -107,7 +107,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 def _validate_slashes(key: str, pattern: str) -> None:
     if "\\" in pattern:
-        raise ValueError(f"`{key}` has a backslash: write / between folders")
+        raise ValueError(f"`{key}` has a backslash: write / between directories")
 
 
 def _validate_choice(key: str, value: str, choices: list[str]) -> None:

@@ -57,7 +57,7 @@ def _ignoring(pattern: str, flags: int = 0) -> re.Pattern[str]:
 def _slip_in(pattern: str, paths: list[str]) -> str:
     """Return advice if a pattern that matches no file seems to be written for other rules."""
     if "\\" in pattern:
-        return "write / between folders, not a backslash"
+        return "write / between directories, not a backslash"
     if re.search(r"^!|[?\[]", pattern):
         return "the only wildcards are * and **, and ! has no meaning"
     if not (pattern.isprintable() and pattern == pattern.strip()):

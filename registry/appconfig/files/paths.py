@@ -82,7 +82,7 @@ def validate_tree(paths: Collection[str]) -> None:
         folder = path
         while folder := posixpath.dirname(folder):
             if folder in paths:
-                raise InvalidInput(f"{folder} is both a file and a folder: rename one")
+                raise InvalidInput(f"{folder} is both a file and a directory: rename one")
 
 
 def stem_of(path: str) -> str:

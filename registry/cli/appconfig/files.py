@@ -75,7 +75,7 @@ def _creating_in(folder: Path) -> Iterator[None]:
         if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
             raise OSError(error.errno, error.strerror, str(folder)) from error
         raise OSError(
-            f"the folder {folder} must be writable, because each file is written under a "
+            f"the directory {folder} must be writable, because each file is written under a "
             f"temporary name and then renamed ({error.strerror})"
         ) from error
 

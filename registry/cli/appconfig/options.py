@@ -72,7 +72,9 @@ def _list(name: str, metavar: str, about: str, convert: Callable[[str], Any] = s
 
 
 INSTALLER = (
-    _text("check", "command", "Must succeed before a change. {} is a folder with the new files."),
+    _text(
+        "check", "command", "Must succeed before a change. {} is a directory with the new files."
+    ),
     _text("reload", "command", "Runs after the files have changed."),
     duration_flag("command-timeout", "The time for -check and -reload; default 1m.", 60),
 )
@@ -155,7 +157,7 @@ SHARED = (
 
 RENDER = (
     switch("origins", "Show the file or override that has set each value."),
-    switch("masked", "Hide the values that contain secrets. It needs no right to read them."),
+    switch("masked", "Hide the values that contain secrets. It needs no permission to read them."),
     switch("follow", "Keep running, and write the files after each change."),
     switch("report", "Report that the instance runs this release now. Needs -instance."),
 )

@@ -191,7 +191,7 @@ def _validate_selection(call: Invocation, undone: str, *others: str) -> None:
     if page.versions:
         return
     name = call.arguments[0]
-    remedy = "" if recurse else f"; for the keys of a folder, write {name}/"
+    remedy = "" if recurse else f"; for the keys of a directory, write {name}/"
     if not page.kept:
         remedy = "; the servers keep versions only for the prefixes in kv_versions.prefixes"
     raise CommandError(f"Error! Nothing was {undone}: there are no versions of {name}{remedy}")

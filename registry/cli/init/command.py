@@ -201,7 +201,7 @@ def _add(directory: ClusterDirectory, hosts: Sequence[Host], users: Sequence[str
     for user in users:
         print(f"Wrote {directory.users / user}, with a certificate but no token.")
     if users:
-        print("Hand over the folder and a token. Its holder runs `. FOLDER/env.sh`, and")
+        print("Hand over the directory and a token. Its holder runs `. DIR/env.sh`, and")
         print("`export REGISTRY_HTTP_TOKEN=TOKEN`.")
     if not hosts:
         return

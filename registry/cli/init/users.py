@@ -13,7 +13,7 @@ for registry_folder in "$(dirname -- "${{BASH_SOURCE:-$0}}")" . ./{name} {origin
   if [ -f "$registry_folder/{stem}.pem" ]; then break; fi
 done
 if [ -z "$registry_folder" ]; then
-  echo "env.sh cannot find {stem}.pem: change to its folder, and run: . ./env.sh" >&2
+  echo "env.sh cannot find {stem}.pem: change to its directory, and run: . ./env.sh" >&2
   return 1
 fi
 registry_folder=$(CDPATH= cd -- "$registry_folder" && pwd)

@@ -47,17 +47,19 @@ applications: ["*"]
 
 @command(
     "release import [options] PREFIX DIRECTORY",
-    switch("files", "Take Spring's files, such as web-prod.yml, although there are also folders."),
+    switch(
+        "files", "Take Spring's files, such as web-prod.yml, although there are also directories."
+    ),
     flags_anywhere=True,
     is_read=True,
 )
 def run(call: Invocation) -> None:
     """Writes the keys below a prefix into a new directory, which `release apply` accepts.
 
-    Each folder below the prefix is an application: web/db/host becomes db.host in web/default.yaml.
-    As in Spring Cloud Consul, the folder web,prod is a profile, the folder application is shared,
-    and a lone key `data` is a document of YAML or properties. If there are no folders, files such
-    as web-prod.yml are copied. Values stay text, and the keys stay as they are.
+    Each directory below the prefix is an application: web/db/host becomes db.host in
+    web/default.yaml. As in Spring Cloud Consul, web,prod/ is a profile, application/ is shared,
+    and a lone key `data` is a document of YAML or properties. If there are no directories, files
+    such as web-prod.yml are copied. Values stay text, and the keys stay as they are.
 
     $ registry release import config/ my-config
     """
@@ -139,7 +141,7 @@ class _Repository:
                 self.remarks[f"{folder}/data"] = "has sections: move each profile to its own file"
             return format, data
         if "\n" in data or _format_of(data):
-            reason = "its folder has other keys" if len(values) > 1 else "it cannot be parsed"
+            reason = "its directory has other keys" if len(values) > 1 else "it cannot be parsed"
             self.remarks[f"{folder}/data"] = f"is kept as one value of text, because {reason}"
         by_name: dict[str, str] = {}
         for key in values:
@@ -154,7 +156,7 @@ def _key_error(key: str, value: bytes) -> str | None:
     if not slash and _SPRING_FILE.fullmatch(key):
         return "import Spring's files into another directory, with -files"
     if not slash:
-        return "it is not in the folder of an application"
+        return "it is not in the directory of an application"
     if not _FOLDER.fullmatch(folder):
         return f"{folder!r} is no valid APP or APP,PROFILE"
     if "" in name.split("/") or len(re.split(r"[/.\[]", name)) > _DEPTH_MAX:

@@ -66,7 +66,9 @@ def rotate_ca(call: Invocation) -> None:
         "connections still work, but the next connection fails, for example after a restart."
     )
     if rotation.directory.user_folders():
-        print(f"Hand over the folders in {rotation.directory.users} again: they have new files.")
+        print(
+            f"Hand over the directories in {rotation.directory.users} again: they have new files."
+        )
 
 
 def _wrong_clocks(directory: ClusterDirectory) -> Behind:

@@ -89,7 +89,7 @@ def rotate_certificates(call: Invocation) -> None:
     end = directory.authority().not_valid_after_utc.date()
     print(f"The certificates are valid until {end}. Back up {directory.path} again.")
     if directory.user_folders():
-        print(f"Hand over the folders in {directory.users} again, if their copies end earlier.")
+        print(f"Hand over the directories in {directory.users} again, if their copies end earlier.")
 
 
 def _extend_authority(rotation: Rotation) -> None:

@@ -123,5 +123,5 @@ def _pad(plaintext: bytes) -> bytes:
 def _unpad(padded: bytes) -> bytes:
     count = padded[-1] if padded else 0
     if not 1 <= count <= _BLOCK_BYTES or padded[-count:] != bytes([count]) * count:
-        raise RemoteProtocolError("the padding of an encrypted message is damaged")
+        raise RemoteProtocolError("the padding of an encrypted message is corrupt")
     return padded[:-count]

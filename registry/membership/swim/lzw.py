@@ -85,7 +85,7 @@ class _Table:
                 previous = entries[code]
                 parts.append(previous)
         except IndexError:
-            raise RemoteProtocolError(f"compressed data is damaged: unknown code {code}") from None
+            raise RemoteProtocolError(f"compressed data is corrupt: unknown code {code}") from None
         self._previous = previous
         del entries[_TABLE_FULL + 1 :], firsts[_TABLE_FULL + 1 :]  # the table's size is capped
         return b"".join(parts)

@@ -566,7 +566,7 @@ def _decode_entry(key: bytes, value: bytes) -> Entry:
     checksum = zlib.crc32(data, zlib.crc32(header, index & 0xFFFFFFFF))
     if len(header) < _HEADER.size or int.from_bytes(value[:_CRC_BYTES], "big") != checksum:
         raise Corrupt(
-            f"log entry {index} is damaged (checksum); "
+            f"log entry {index} is corrupt (checksum); "
             "empty the data directory, so that this server joins as a new one, or restore a backup"
         )
     term, kind = _HEADER.unpack(header)
@@ -584,7 +584,7 @@ def _read[T](reader: Reader, key: bytes, kind: type[T]) -> T | None:
         return None
     payload = raw[_CRC_BYTES:]
     if zlib.crc32(payload) != int.from_bytes(raw[:_CRC_BYTES], "big"):
-        raise Corrupt(f"the stored Raft {kind.__name__} is damaged (checksum)")
+        raise Corrupt(f"the stored Raft {kind.__name__} is corrupt (checksum)")
     try:
         return msgspec.msgpack.decode(payload, type=kind)
     except msgspec.DecodeError as error:

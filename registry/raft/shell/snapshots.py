@@ -84,7 +84,7 @@ class SnapshotStore(ABC):
     def validate(self, meta: SnapshotMeta) -> None:
         """Raise `StorageError` if the snapshot's stored bytes are damaged."""
         if not self._is_intact(meta):
-            raise StorageError(f"snapshot {meta.id} was damaged on this server: check its disk")
+            raise StorageError(f"snapshot {meta.id} was corrupt on this server: check its disk")
 
     def verified_chunks(self, meta: SnapshotMeta) -> Iterator[bytes]:
         """Like `chunks`, but raises `Corrupt` if a file left by an earlier run is damaged."""
@@ -149,7 +149,7 @@ class IncomingSnapshot:
         meta = msgspec.structs.replace(self.meta, size=self.offset, checksum=checksum)
         if self.meta.checksum and meta != self.meta:
             self.abort()
-            raise Corrupt(f"snapshot {meta.id} is damaged: size or checksum differ")
+            raise Corrupt(f"snapshot {meta.id} is corrupt: size or checksum differ")
         try:
             with _translated("finish", meta.id):
                 self._owner.keep(meta, self._file)

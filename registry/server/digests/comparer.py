@@ -99,7 +99,7 @@ class Comparer:
             if (raw := self.store.get(_FINDINGS_KEY)) is not None:
                 self._known = msgspec.msgpack.decode(raw, type=ComparisonResults)
         except msgspec.DecodeError, UnicodeDecodeError:
-            logger.warning("the stored result of the last comparison is damaged; ignoring it")
+            logger.warning("the stored result of the last comparison is corrupt; ignoring it")
         self._run: _Run | None = None
         self._is_requested = asyncio.Event()
         self._exchanges = SingleFlight()

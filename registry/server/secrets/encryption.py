@@ -69,7 +69,7 @@ class Encryptor:
         except RegistryError as error:
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {error}") from error
         except (InvalidTag, ValueError, msgspec.MsgspecError) as error:
-            reason = "the value is damaged, or the key service returned a wrong key"
+            reason = "the value is corrupt, or the key service returned a wrong key"
             raise SecretUnavailable(f"cannot decrypt {quote(key)}: {reason}") from error
 
     async def try_keys(self, needed: Sequence[NeededKey]) -> ServerKeys:

@@ -40,4 +40,4 @@ def _unwrap(wrapped: bytes, path: str) -> bytes:
     try:
         return aes_key_unwrap(key, wrapped[ID_BYTES:])
     except InvalidUnwrap as error:
-        raise SecretUnavailable("its data key is damaged") from error
+        raise SecretUnavailable("its data key is corrupt") from error

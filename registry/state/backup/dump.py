@@ -112,7 +112,7 @@ def read_dump(chunks: Iterable[bytes]) -> Iterator[Pair]:
                 yield pair
         previous = frame
     if previous is None or previous[_FRAME.size :] != digest.digest():
-        raise BadDump("the state dump is incomplete or damaged")
+        raise BadDump("the state dump is incomplete or corrupt")
 
 
 def _pairs(frame: bytes) -> Iterator[Pair]:

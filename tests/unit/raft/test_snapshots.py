@@ -121,7 +121,7 @@ def test_snapshots_of_an_earlier_run_are_verified_and_never_sent(tmp_path: Path)
     again = FileSnapshots(root)
     assert again.latest() is None
     assert list(again.verified_chunks(whole)) == [b"state"]
-    with pytest.raises(Corrupt, match=f"{broken.id}/state.bin is damaged"):
+    with pytest.raises(Corrupt, match=f"{broken.id}/state.bin is corrupt"):
         again.verified_chunks(broken)
     assert again.find(broken.id) is None
     assert not list(root.glob("building-*"))

@@ -296,7 +296,7 @@ async def test_a_damaged_snapshot_is_not_installed(cluster: LocalCluster) -> Non
     log = log_of(cluster)
     await log.put(manifest_of(log).keys[0], b"damaged")
     async with blank_server(cluster) as blank:
-        with pytest.raises(EngineUnavailable, match="is damaged"):
+        with pytest.raises(EngineUnavailable, match="is corrupt"):
             await blank.load()
         assert blank.driver.is_blank
 

@@ -223,7 +223,7 @@ def test_reads_and_scans_report_a_damaged_table(
     raw = bytearray(table.read_bytes())
     raw[len(raw) // 2] ^= 1
     table.write_bytes(raw)
-    with pytest.raises(Corrupt, match=f"^{table} is damaged"):
+    with pytest.raises(Corrupt, match=f"^{table} is corrupt"):
         RocksStore.open(tmp_path)
     monkeypatch.setattr("registry.storage.rocks._VERIFIED_BYTES_MAX", 0)  # as in a large store
     with contextlib.closing(RocksStore.open(tmp_path)) as store:
@@ -234,7 +234,7 @@ def test_reads_and_scans_report_a_damaged_table(
         with pytest.raises(Corrupt, match=str(tmp_path)):
             [reader.get(b"%05d" % number) for number in range(3000)]
         if not of_snapshot:
-            with pytest.raises(Corrupt, match=f"^{table} is damaged"):
+            with pytest.raises(Corrupt, match=f"^{table} is corrupt"):
                 put(store, (b"k", b"v"))
 
 
@@ -477,8 +477,11 @@ def test_a_scan_of_a_snapshot_reads_only_its_range(tmp_path: Path, *, reverse: b
         def __init__(self, cursor: Any) -> None:
             self._cursor = cursor
 
+        def value(self) -> bytes:
+            Cursor.read += 1
+            return self._cursor.value()
+
         def __getattr__(self, name: str) -> Any:
-            Cursor.read += name == "value"
             return getattr(self._cursor, name)
 
     pairs = [(b"%02d" % number, b"value") for number in range(90)]

@@ -232,7 +232,9 @@ def _claim(
         try:
             validate()
         except PermissionDenied as error:
-            text = f"{error}. A release needs the right to all that its repository claims: {advice}"
+            text = (
+                f"{error}. A release needs permission for all that its repository claims: {advice}"
+            )
             raise PermissionDenied(text, error.decision) from error
     if ownership.taken and not attempt.proposal.takes_over:
         raise Conflict(ownership.conflict_text())

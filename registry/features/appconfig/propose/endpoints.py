@@ -365,7 +365,7 @@ _SERVICE: Final = Parameter(
 async def applications(request: ApiRequest) -> ReadResponse[list[ApplicationObject]]:
     """List the known applications. With `app`, return that application even if it is not known.
 
-    A token sees the profiles that it may read. The fields about releases need the right to read
+    A token sees the profiles that it may read. The fields about releases need permission to read
     all of `config/APP/`, to approve the application, or to roll it back.
     """
     query = ListApplications(app=_ONLY.of(request), service=_SERVICE.of(request))

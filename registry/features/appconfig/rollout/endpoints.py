@@ -62,7 +62,7 @@ def subjects_of(claims: Iterable[str]) -> list[subjects.Subject]:
 async def rollout(request: ApiRequest) -> ReadResponse[RolloutObject]:
     """Return the rollout of a release for one application: its state, steps and instances.
 
-    It needs the right to read, approve or roll back the application. `Instances` lists only the
+    It needs permission to read, approve or roll back the application. `Instances` lists only the
     instances whose service and node the token may read.
     """
     query = GetRollout(

@@ -119,7 +119,7 @@ class ConsulFiles:
         try:
             yield
         except (ValueError, RecursionError, ConfigError) as error:
-            self._note(verdict, name, f"skipped, because it is damaged or not supported: {error}")
+            self._note(verdict, name, f"skipped, because it is corrupt or not supported: {error}")
 
     def _note(self, verdict: KeyStatus, name: str, text: str) -> None:
         self.findings.append(KeyReport(verdict, name, text, str(self._source / name)))

@@ -98,7 +98,7 @@ def stored_handover(data_dir: Path) -> Handover:
     try:
         return msgspec.json.decode(path.read_bytes(), type=Handover)
     except ValueError as error:
-        raise Corrupt(f"{path} is damaged; write Consul's files again, or undo that") from error
+        raise Corrupt(f"{path} is corrupt; write Consul's files again, or undo that") from error
 
 
 def was_used(data_dir: Path, index: int) -> bool:

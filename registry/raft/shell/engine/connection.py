@@ -97,7 +97,7 @@ class LogConnection:
             return msgspec.json.decode(item.value, type=kind), item.version
         except msgspec.DecodeError:
             raise self.error(
-                f"the item {key} of its log {self._name} is damaged; delete it"
+                f"the item {key} of its log {self._name} is corrupt; delete it"
             ) from None
 
     async def put_json(

@@ -135,5 +135,5 @@ def test_no_flipped_bit_and_no_truncation_changes_the_records(path: Path) -> Non
 def test_a_line_without_a_checksum_is_refused(path: Path) -> None:
     opened(path).append([change(a=1)])
     path.write_bytes(path.read_bytes().replace(b"\0", b'[["n","b",2]]\n', 1))
-    with pytest.raises(Corrupt, match="is damaged"):
+    with pytest.raises(Corrupt, match="is corrupt"):
         stored(path)

@@ -90,7 +90,7 @@ def test_folders_need_no_manifest(paths, expected):
         ("settings.toml web/default.toml", "release init"),
         ("dev/web.yaml", "release init"),
         ("_shared/default.yaml", "names no application"),
-        ("web/default.yaml web/a web/a/b", "both a file and a folder"),
+        ("web/default.yaml web/a web/a/b", "both a file and a directory"),
     ],
 )
 def test_refused_directories(paths, error):

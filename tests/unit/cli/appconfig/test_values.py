@@ -198,7 +198,7 @@ def test_a_folder_that_is_not_writable_is_named(run: Run, more: list[str]) -> No
     command = [*limited, sys.executable, "-m", "registry", "appconfig", "render", "web", *words]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (done.returncode, (folder / "out").read_text()) == (1, "old")
-    assert f"the folder {folder} must be writable" in done.stderr
+    assert f"the directory {folder} must be writable" in done.stderr
     assert f"{folder}/." not in done.stderr
     folder.chmod(0o755)
     assert run("render", *words)[0] == 0

@@ -58,7 +58,7 @@ async def read_end(
             checksum = records.checksum_of(found[-1])
             known = LogEnd(known.position + len(found), checksum, configuration)
     except LogTrimmed, IndexError, ValueError:
-        raise engine.error("the entries after its snapshot are missing or damaged") from None
+        raise engine.error("the entries after its snapshot are missing or corrupt") from None
     return known
 
 

@@ -122,7 +122,7 @@ class EngineCompaction:
         log = self._parts.log
         self._looks += 1
         if found is not None and not await self._is_sound(found):
-            logger.warning("the snapshot in the log engine is incomplete or damaged; replacing it")
+            logger.warning("the snapshot in the log engine is incomplete or corrupt; replacing it")
             found = None
         if found == self._stored:
             return

@@ -164,7 +164,7 @@ def _write_chunk(incoming: IncomingSnapshot, chunk: bytes) -> None:
     try:
         incoming.write(_decompressed(chunk))
     except zlib.error as error:
-        raise Corrupt(f"snapshot {incoming.meta.id} is damaged: {error}") from error
+        raise Corrupt(f"snapshot {incoming.meta.id} is corrupt: {error}") from error
 
 
 async def _in_thread[T](parts: ShellParts, job: Callable[..., T], *arguments: object) -> T:

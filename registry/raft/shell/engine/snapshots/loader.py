@@ -46,6 +46,6 @@ class SnapshotLoader:
             except StorageError as error:
                 raise engine.error(f"this server cannot store its snapshot: {error}") from error
         raise engine.error(
-            f"its snapshot {meta.id} is damaged; start a server that still has its data, or "
+            f"its snapshot {meta.id} is corrupt; start a server that still has its data, or "
             "restore the database from a backup"
         )

@@ -40,7 +40,7 @@ async def test_proposals_of_a_hostile_agent_are_refused(agent: Guarded) -> None:
     nested = Assignment(application="web/instance", name="a", value="1")
     async with agent.rpc() as server:
         for proposal, error in (
-            (Proposal(repository="r", upload=b"junk"), "damaged"),
+            (Proposal(repository="r", upload=b"junk"), "corrupt"),
             (Proposal(assignments=(nested,)), "name"),
             (upload({"web/../default.yaml": b"a: 1"}), "path"),
             (upload({"web/default.yaml": bytes(BYTES_MAX + 1)}), "at most 8 MiB"),
