@@ -45,7 +45,7 @@ async def draft_rollback(attempt: Attempt) -> None:
     """Draft a rollback. Raises `Conflict` if the release that it names is not the one to undo.
 
     It keeps the current approval policy, and also the current secrets, since the old secrets may
-    have been revoked. An approver may plan any rollback, but carry out only a rejection.
+    have been revoked. An approver may only reject a waiting release, or see which ones wait.
     """
     proposal = attempt.proposal
     attempt.validate_rollback_right(proposal.rollback, admits_approver=True)
@@ -59,7 +59,8 @@ async def draft_rollback(attempt: Attempt) -> None:
     if is_rejection and not draft.ends_waiting:
         draft.rejected = [each for each in draft.waiting if each.number == undone]
         return
-    attempt.validate_rollback_right(proposal.rollback, admits_approver=attempt.is_dry_run)
+    lists_choices = attempt.is_dry_run and bool(attempt.plan.choices)
+    attempt.validate_rollback_right(proposal.rollback, admits_approver=lists_choices)
     draft.ends_pending = draft.pending is not None
     unfinished = draft.unfinished_edits if draft.ends_waiting else _begun_edits(draft)
     plain = {target for each in unfinished for target in each.plain}

@@ -35,7 +35,7 @@ from registry.features.appconfig.tables.commits import forget_commits
 from registry.features.appconfig.tables.edits import Edit
 from registry.features.appconfig.tables.exemption import end_exemption
 from registry.features.appconfig.tables.objects import Stored, discard, retain
-from registry.features.appconfig.tables.permissions import validate_proposer
+from registry.features.appconfig.tables.permissions import validate_any, validate_proposer
 from registry.features.appconfig.tables.releases import (
     MESSAGE_CHARACTERS_MAX,
     Release,
@@ -179,7 +179,10 @@ class ApplyRelease(Command[Outcome], tag="config-release", frozen=True, kw_only=
     @override
     def authorize(self, permissions: Permissions, reader: Reader) -> None:
         # Only a rough check. The leader checks each application once it has parsed the files.
-        validate_proposer(permissions)
+        is_rollback = (
+            self.proposal.rollback if self.proposal else self.prepared and self.prepared.is_rollback
+        )
+        (validate_proposer if is_rollback else validate_any)(permissions)
 
     @override
     def apply(self, tx: Transaction) -> Outcome | Refused:

@@ -64,8 +64,12 @@ async def test_an_approver_may_reject_but_not_roll_back(vault, release):
     assert await vault.status(APPLY, stranger, rollback(Release=3)) == 403
     for body in rollback(Release=2), rollback(To=1), rollback(To=2), setting("a", "2"):
         assert await vault.status(APPLY, approver, body) == 403
-    assert await vault.status(APPLY, approver, {"Resume": "web"}) == 403
-    assert "666" not in (await vault.send(PLAN, approver, rollback(Release=2))).text
+        assert await vault.status(PLAN, approver, body) == 403
+    for body in {"Resume": "web"}, {"Remove": "absent"}, {"Files": {"registry.yaml": "["}}:
+        assert await vault.status(APPLY, approver, body) == 403
+    for body in rollback(), rollback(Release=3):
+        plan = await vault.ok(PLAN, approver, body)
+        assert not any(plan[part] for part in ("Changes", "Overrides", "Files"))
     done = await release("rollback", "web", "-release=4", f"-token={approver}")
     assert (done.status, "was rejected" in done.text) == (0, True), done.text
     assert (await waiting(vault), await read(vault, "web", "dev")) == ([3], {"a": 666})
