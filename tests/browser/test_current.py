@@ -202,6 +202,8 @@ def test_an_error_of_the_release_directory_is_on_the_applications_page(
     file = tmp_path / "config" / "web" / "default.yaml"
     file.parent.mkdir(parents=True)
     file.write_text("pool: 1")
+    (other := tmp_path / "config" / "shop" / "default.yaml").parent.mkdir()
+    other.write_text("pool: [")
     arguments = "-dev", "-ui", f"-release-dir={tmp_path / 'config'}"
     with AgentProcess(tmp_path, arguments=arguments) as agent:
         page = open_window(agent, viewport=WIDE)
@@ -214,6 +216,8 @@ def test_an_error_of_the_release_directory_is_on_the_applications_page(
         file.write_text("size: 2")
         expect(main).not_to_contain_text("is not served")
         assert agent.client.get("/v1/appconfig/web").json() == {"size": 2}
+        page.goto("applications")
+        expect(main).to_contain_text(re.compile("is not served: .*shop/default.yaml"))
         page.close()
 
 

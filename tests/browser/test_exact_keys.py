@@ -343,6 +343,28 @@ def test_an_import_accepts_what_the_command_accepts(page, agent, client):
         assert client.kv_get("entry/command") == client.kv_get("entry/console") == value, fields
 
 
+def test_an_import_takes_names_that_are_not_utf_8_and_an_empty_export(page, agent):
+    names = b"a", "💩".encode(), b"\xfe", b"\xff/\xc3\xa9"
+    encoded = [base64.b64encode(b"bytes/" + name).decode() for name in names]
+    exported = json.dumps([{"key_base64": each, "value": "bmV3"} for each in encoded]).encode()
+    agent.run("kv", "import", "[]")
+    upload(dialog := begin(page, "", "Import"), b"[]")
+    expect(dialog).to_contain_text("nothing to do")
+
+    upload(dialog, exported)
+    press(dialog, "Import")
+    expect(dialog).to_contain_text("Done")
+    expect(dialog).not_to_contain_text("skipped")
+    entries = agent.client.get("/v1/kv/bytes/", {"recurse": True}).json()
+    assert [it.get("KeyBase64") or it["Key"] for it in entries] == [
+        "bytes/a",
+        "bytes/💩",
+        *encoded[2:],
+    ]
+    upload(dialog := begin(page, "", "Import"), exported)
+    expect(dialog).to_contain_text("Same 4")
+
+
 def test_a_hidden_file_is_imported_only_if_it_was_chosen(page, client, tmp_path):
     (tmp_path / "site").mkdir()
     for name in (".env", "port"):
@@ -386,6 +408,14 @@ def test_the_preview_of_an_import_has_the_values_that_the_command_would_store(
     expect(dialog).to_contain_text("Done")
     agent.run("kv", "import", exported("by-command"))
     assert stored(client, "preview/") == stored(client, "by-command/")
+
+
+def test_an_import_takes_a_value_that_fits_no_transaction(page, client):
+    dialog = begin(page, "large/", "Import")
+    upload(dialog, json.dumps({"a": "1", "b": "x" * 400_000}).encode())
+    press(dialog, "Import")
+    expect(dialog).to_contain_text("Done")
+    assert stored(client, "large/") == {"a": (b"1", 0), "b": (b"x" * 400_000, 0)}
 
 
 def test_an_import_with_a_value_that_is_too_large_writes_nothing(page, client, problems):

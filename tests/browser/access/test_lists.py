@@ -97,6 +97,16 @@ def data(agent):
     set_key(admin, "first")
 
 
+def test_the_totals_of_the_overview_follow_a_change(page, admin):
+    total = open_as(page, "overview").locator(".counts strong").last
+    expect(page.get_by_role("banner")).to_contain_text("Live")
+    for name in "ab":
+        add_key(admin, f"counted-{name}")
+        changed_at = time.monotonic()
+        expect(total).to_have_text(str(len(admin.get("/v1/kv/", {"keys": True}).json())))
+        assert_in_time(time.monotonic() - changed_at, LIMIT_S, "from the change to the screen")
+
+
 @pytest.mark.parametrize("name", LISTS)
 def test_a_list_shows_a_change_that_was_made_elsewhere(page, admin, name):
     address, add, within = LISTS[name]

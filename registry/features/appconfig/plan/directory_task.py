@@ -16,9 +16,11 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from registry.acl.permissions import ALL_PERMISSIONS
+from registry.api_objects.release_plans import StoppedObject
 from registry.appconfig.directory import Directory
 from registry.appconfig.files.profile_selection import Content
 from registry.appconfig.files.rollout_strategy import RolloutStrategy
+from registry.appconfig.files.tree import ANY
 from registry.appconfig.uploads import Upload, pack
 from registry.appconfig.validation import validate_shared_files
 from registry.appconfig.working_copy import WorkingCopy, local_files_text
@@ -44,12 +46,32 @@ logger = logging.getLogger("registry.server")
 _NAMES_MAX: Final = 5
 
 
+class _Error(NamedTuple):
+    """Why an edit is not served."""
+
+    text: str
+    app: str = ""  # empty unless it concerns exactly one application
+
+
 class _Version(NamedTuple):
     """The directory at one time."""
 
     directory: Directory
     contents: dict[str, Content]  # by application
-    local_errors: list[str]
+    local_errors: list[_Error]
+
+
+def _only_reader(path: str, contents: dict[str, Content]) -> str:
+    """Return the application that has this file, or "" if several share it."""
+    apps = [
+        app for app, content in contents.items() if any(it.path == path for it in content.files)
+    ]
+    return apps[0] if len(apps) == 1 and ANY not in apps[0] else ""
+
+
+def _stop_error(stop: StoppedObject) -> _Error:
+    app = stop.application
+    return _Error(f"{app}: {stop.reason}", "" if ANY in app else app)
 
 
 class ServedDirectory:
@@ -61,8 +83,8 @@ class ServedDirectory:
         self._root = root
         self._released: _Version | None = None
         self._stopped: set[str] = set()  # the applications that the last release has left out
-        self._errors: list[str] = []
-        self._stop_errors: list[str] = []
+        self._errors: list[_Error] = []
+        self._stop_errors: list[_Error] = []
         self._remarks: list[str] = []
         self._changed: list[str] = []  # the files of the last release
         self._has_started = asyncio.Event()
@@ -75,8 +97,9 @@ class ServedDirectory:
         return [
             Finding(
                 severity="warning",
-                text=f"An edit of {self._root} is not served: {error}",
+                text=f"An edit of {self._root} is not served: {error.text}",
                 remedy="Correct the file and save it. Until then, programs keep their values.",
+                service=error.app,
             )
             for error in self._errors
         ]
@@ -115,7 +138,10 @@ class ServedDirectory:
         }
         directory = replace(directory, tree=replace(directory.tree, policies=policies))
         contents = {app: directory.tree.content_of(app) for app in directory.applications}
-        return _Version(directory, contents, list(copy.local_errors.values()))
+        errors = [
+            _Error(text, _only_reader(path, contents)) for path, text in copy.local_errors.items()
+        ]
+        return _Version(directory, contents, errors)
 
     async def _release_newest(self, versions: asyncio.Queue[_Version | str]) -> None:
         while True:
@@ -123,24 +149,26 @@ class ServedDirectory:
             while not versions.empty():
                 version = versions.get_nowait()
             try:
-                errors = [version] if isinstance(version, str) else await self._release(version)
+                errors = (
+                    [_Error(version)] if isinstance(version, str) else await self._release(version)
+                )
             except (InvalidInput, Conflict) as error:
-                errors = [str(error)]
-            for text in (text for text in errors if text not in self._errors):
+                errors = [_Error(str(error))]
+            for text in (each.text for each in errors if each not in self._errors):
                 logger.error("an edit is not served: %s", text)
             if self._errors and not errors:
                 logger.info("the directory has no more errors: path=%s", self._root)
             self._errors = errors
             self._has_started.set()
 
-    async def _release(self, version: _Version) -> list[str]:
+    async def _release(self, version: _Version) -> list[_Error]:
         """Release what has changed, and return all errors that the directory has now."""
         directory = version.directory
         if not (self._released and self._released.directory.tree == directory.tree):
             plan = await self._propose(directory, self._only(version))
             self._released = version
             self._stopped = {stop.application for stop in plan.stopped}
-            self._stop_errors = [f"{stop.application}: {stop.reason}" for stop in plan.stopped]
+            self._stop_errors = list(map(_stop_error, plan.stopped))
             self._log(directory, plan)
         return [*self._stop_errors, *version.local_errors]
 

@@ -103,7 +103,7 @@
 </div>
 <div class="stack">
   <Denied />
-  {#if agent.hasReleaseDirectory}<DirectoryErrors {version} />{/if}
+  {#if agent.hasReleaseDirectory}<DirectoryErrors {version} app={name} />{/if}
   {#if app?.Release}
     <p class="row current">
       <a href={releaseAddress(name, app.Release)}><strong>{t("numbered", { number: String(app.Release) })}</strong></a>

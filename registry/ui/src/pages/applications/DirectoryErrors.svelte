@@ -5,8 +5,8 @@
   import type { Api } from "../../lib/schema";
   import Notice from "../../parts/Notice.svelte";
 
-  /** The edits of the agent's `-release-dir` that are not served. A new `version` reloads them. */
-  const { version }: { version: unknown } = $props();
+  /** The edits of the agent's `-release-dir` that are not served: all, or those that concern `app`. A new `version` reloads them. */
+  const { version, app }: { version: unknown; app?: string } = $props();
 
   /** An edit that cannot be read makes no release, so no blocking read reports it. */
   const AGE_MS_MAX = 1000;
@@ -15,6 +15,6 @@
   $effect(() => (void version, untrack(findings.reload)));
 </script>
 
-{#each findings.value?.filter((each) => each.Check === "release-dir") ?? [] as { Text, Remedy }}
+{#each findings.value?.filter((each) => each.Check === "release-dir" && (!app || [app, ""].includes(each.Service))) ?? [] as { Text, Remedy }}
   <Notice kind="warn" title={Text}>{Remedy}</Notice>
 {/each}

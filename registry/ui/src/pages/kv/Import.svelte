@@ -31,6 +31,7 @@
       twice: "It has two different values for {key}.",
       notText: "It is not UTF-8 text. Save it as UTF-8.",
       none: "It has no keys. Choose an exported file or a JSON object.",
+      empty: "There is nothing to do: this export has no keys.",
       hidden: "{n} hidden {n|file is|files are} left out",
       hiddenAbout: "To import a hidden file, choose it under “Files”.",
     },
@@ -50,6 +51,7 @@
       twice: "其中 {key} 有两个不同的值。",
       notText: "该文件不是 UTF-8 文本。请以 UTF-8 保存。",
       none: "其中没有键。请选择导出的文件或 JSON 对象。",
+      empty: "无需操作：此导出文件中没有键。",
       hidden: "已略过 {n} 个隐藏文件",
       hiddenAbout: "如需导入隐藏文件，请在“文件”中选择它。",
     },
@@ -89,12 +91,12 @@
     try {
       const json = kind === "json" && (await content());
       const wanted = json ? keysOf(json, below) : await keysOfFiles(files, below);
-      if (!wanted.length) throw new Error(t("none"));
+      if (!wanted.length && !(json && isExport(json))) throw new Error(t("none"));
       const last = new Map(wanted.map((each) => [each.key, each]));
       const twice = wanted.find((each) => last.get(each.key)!.value !== each.value);
       // In an export the last value wins, as for `registry kv import`.
       if (twice && !(json && isExport(json))) throw new Error(t("twice", { key: twice.key }));
-      const found = await compared([...last.values()]);
+      const found = last.size ? await compared([...last.values()]) : [];
       if (preview === previews) changes = found;
     } catch (failure) {
       if (preview === previews) problem = problemText(failure);
@@ -129,7 +131,8 @@
       </Notice>
     {/if}
     {#if problem}<Notice kind="bad" title={t("failed")}>{problem}</Notice>{/if}
-    {#if changes}{#key changes}<Apply {changes} action={t("go")} />{/key}{/if}
+    {#if changes?.length}{#key changes}<Apply {changes} action={t("go")} />{/key}
+    {:else if changes}<p role="status">{t("empty")}</p>{/if}
   </div>
 </Dialog>
 

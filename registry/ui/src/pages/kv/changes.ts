@@ -1,5 +1,6 @@
 /** Plans a bulk write. */
 
+import { hasBytes } from "../../lib/paths";
 import { holds, namesBelow, readAll, type Entry } from "./store";
 
 export interface Wanted {
@@ -32,7 +33,7 @@ export const dependsOn = (change: Change, test: (each: Change) => boolean): bool
 /** Adds the stored entry, if any, to each wanted key. A change follows the one that it waits for. */
 export async function compared(wanted: readonly Wanted[]): Promise<Change[]> {
   const names = new Set(await namesBelow(commonStart(wanted.map(({ key }) => key))));
-  const present = await readAll(wanted.map(({ key }) => key).filter((key) => names.has(key)));
+  const present = await readAll(wanted.map(({ key }) => key).filter((key) => names.has(key) || hasBytes(key)));
   const changes: Change[] = wanted.map((each) => ({ ...each, present: present.get(each.key) }));
   const leaving = new Map(changes.filter(({ source }) => source && !source.Session).map((each) => [each.source!.Key, each]));
   for (const each of changes) each.after = leaving.get(each.key);

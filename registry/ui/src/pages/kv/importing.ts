@@ -2,7 +2,8 @@
 
 import type { Wanted } from "./changes";
 import type { Json } from "../../lib/json";
-import { base64Of, bytesOf, encoded, textOf } from "../../lib/value";
+import { nameOfBytes } from "../../lib/paths";
+import { base64Of, bytesOf, encoded } from "../../lib/value";
 import { words } from "../../lib/words";
 
 const t = words(
@@ -11,14 +12,12 @@ const t = words(
     base64: '"{name}" of entry {n} must be a string in base64.',
     key: 'Entry {n} must be an object with a "key" that is a string and not empty.',
     flags: '"flags" of entry {n} must be a whole number from 0 to 2^64 - 1.',
-    bytes: "The key of entry {n} is not UTF-8. Import this file with registry kv import.",
   },
   {
     unknown: '第 {n} 项没有 "value"，却有未知字段 "{name}"。',
     base64: '第 {n} 项的 "{name}" 必须是 base64 字符串。',
     key: '第 {n} 项必须是对象，且其 "key" 是非空字符串。',
     flags: '第 {n} 项的 "flags" 必须是 0 到 2^64 - 1 之间的整数。',
-    bytes: "第 {n} 项的键不是 UTF-8。请用 registry kv import 导入此文件。",
   },
 );
 
@@ -44,8 +43,7 @@ function exportedKey(entry: Json, n: number, below: string): Wanted {
   const value = base64Field(entry, "value", n);
   const flags = fieldOf(entry, "flags")?.text ?? "0";
   if (!/^\d+$/.test(flags) || BigInt(flags) >> 64n) throw new Error(t("flags", { n }));
-  const decoded = textOf(bytesOf(base64Field(entry, "key_base64", n)));
-  if (decoded === null) throw new Error(t("bytes", { n }));
+  const decoded = nameOfBytes(bytesOf(base64Field(entry, "key_base64", n)));
   const given = (fieldOf(entry, "key") ?? { string: "" }).string;
   if (given === undefined || !(decoded || given)) throw new Error(t("key", { n }));
   return { key: below + (decoded || new TextDecoder("utf-8", { ignoreBOM: true }).decode(encoded(given))), value, flags };

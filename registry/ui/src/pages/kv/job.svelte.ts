@@ -5,6 +5,7 @@
 
 import { dependsOn, kindOf, type Change } from "./changes";
 import { holds, OPERATIONS_MAX, readAll, transact, write, type Operation } from "./store";
+import { hasBytes } from "../../lib/paths";
 import { bytesOf } from "../../lib/value";
 import type { Send } from "../../lib/write.svelte";
 
@@ -80,7 +81,7 @@ export class Job {
   async #send(send: Send, changes: Change[], isDryRun = false): Promise<void> {
     const operation = ({ key, value, flags, present }: Change): Operation => ({ Verb: "cas", Key: key, Value: value, Flags: flags, Index: present?.ModifyIndex ?? 0 });
     const { key, value, flags, present } = changes[0]!;
-    if (value.length <= CHARACTERS_MAX) await this.#transact(send, changes, operation, isDryRun);
+    if (value.length <= CHARACTERS_MAX && !hasBytes(key)) await this.#transact(send, changes, operation, isDryRun);
     else await write(send, key, bytesOf(value), { cas: present?.ModifyIndex ?? 0, flags, reason: this.reason, isDryRun });
   }
 
@@ -132,7 +133,7 @@ function part(changes: readonly Change[]): Change[] {
   let size = 0;
   const end = first.findIndex((change, at) => {
     size += change.value.length;
-    return at > 0 && (size > CHARACTERS_MAX || dependsOn(change, (each) => each !== change && first.includes(each)));
+    return at > 0 && (size > CHARACTERS_MAX || hasBytes(first[0]!.key + change.key) || dependsOn(change, (each) => each !== change && first.includes(each)));
   });
   return end < 0 ? first : first.slice(0, end);
 }

@@ -2,6 +2,7 @@
 
 import { neededText } from "../../lib/access/denials";
 import { ApiError, inquire, path, request, type Query } from "../../lib/api";
+import { hasBytes } from "../../lib/paths";
 import type { Api } from "../../lib/schema";
 import { haveSameIndex, Seen } from "../../lib/seen.svelte";
 import { base64Of } from "../../lib/value";
@@ -66,13 +67,13 @@ export async function namesIn(folder: string): Promise<string[] | null> {
   return names.length ? names.filter((name) => name !== folder) : null;
 }
 
-/** Writes a key if its `ModifyIndex` is `cas` (0: a new key). Returns whether it was written. */
+/** Writes a key if its `ModifyIndex` is `cas` (0: a new key). Returns whether it was written. A dry run cannot check the index. */
 export const write = (
   send: Send,
   key: string,
   value: Uint8Array,
   { cas, flags, reason = "", isDryRun = false }: { cas: number; flags: number | string; reason?: string; isDryRun?: boolean },
-): Promise<boolean> => send("PUT", place(key), { cas, flags, reason: reason || undefined, "dry-run": isDryRun }, value);
+): Promise<boolean> => send("PUT", place(key), { cas: isDryRun ? undefined : cas, flags, reason: reason || undefined, "dry-run": isDryRun }, value);
 
 /** The write that replaces the seen version of a key. */
 export function replacement(key: string, seen: Seen<Entry | null>, value: Uint8Array | Promise<Uint8Array>, flags: number | string, reason = ""): Write {
@@ -111,8 +112,13 @@ export const transact = (send: Send, operations: Operation[], { reason = "", isD
 /** Reads these keys. Missing keys are left out. */
 export async function readAll(keys: readonly string[]): Promise<Map<string, Entry>> {
   const found = new Map<string, Entry>();
-  for (let first = 0; first < keys.length; first += OPERATIONS_MAX) {
-    const part = keys.slice(first, first + OPERATIONS_MAX);
+  for (const key of keys.filter(hasBytes)) {
+    const entry = await read(key);
+    if (entry) found.set(key, entry);
+  }
+  const texts = keys.filter((key) => !hasBytes(key));
+  for (let first = 0; first < texts.length; first += OPERATIONS_MAX) {
+    const part = texts.slice(first, first + OPERATIONS_MAX);
     const asked = part.map((Key): Operation => ({ Verb: "get-or-empty", Key }));
     const response = await inquire("/v1/txn", bodyOf(asked)).catch((problem) => (overtakenOf(problem, asked), Promise.reject(problem)));
     const { Results } = decode(await response.text()) as { Results: { KV: Entry }[] | null };

@@ -26,7 +26,7 @@ export type Differing = Api["ComparedServerObject"];
 /** Settings that need a restart. */
 export type Noticed = Api["OverviewObject"];
 
-/** The minimum interval between requests for the totals. */
+/** The minimum interval between requests for the state of the servers. */
 const PAUSE_MS = 2000;
 
 /** The stream does not report a comparison of the servers, so a quiet page asks this often. */
@@ -39,12 +39,12 @@ async function countFailing(): Promise<number> {
 
 export class Now {
   readonly triage = new Reloaded(() => get<Triage>("/v1/internal/ui/health/triage"));
+  readonly #totals = new Reloaded(() => get<Summary>("/v1/internal/ui/summary"));
   readonly steering = new Steering();
   readonly findings = new Reloaded(() => get<Api["FindingObject"][]>("/v1/operator/findings"));
   /** How many checks fail. If nothing needs attention, they are those of instances that are out of service. */
   readonly failing = new Reloaded(async () => ({ value: this.triage.value?.Failures.length === 0 ? await countFailing() : 0 }));
   areServersHidden = $state(false);
-  summary = $state.raw<Summary | null>(null);
   servers = $state.raw<Servers | null>(null);
   differing = $state.raw<Differing[]>([]);
   noticed = $state.raw<Noticed | null>(null);
@@ -70,6 +70,7 @@ export class Now {
         },
         onChange: (topic) => {
           if (topic !== "names:") this.triage.reload();
+          this.#totals.reload();
           this.#timer ??= setTimeout(() => void this.#count(), PAUSE_MS);
         },
       },
@@ -86,9 +87,13 @@ export class Now {
     });
   }
 
+  get summary(): Summary | null {
+    return this.#totals.value ?? null;
+  }
+
   /** Whether each source of problems has answered or failed, so that the problems can be counted. */
   get isLoaded(): boolean {
-    return this.#hasCounted && [this.triage, this.findings].every((each) => each.value !== undefined || each.problem);
+    return this.#hasCounted && [this.triage, this.findings, this.#totals].every((each) => each.value !== undefined || each.problem);
   }
 
   get isReady(): boolean {
@@ -108,13 +113,11 @@ export class Now {
   }
 
   async #count(): Promise<void> {
-    for (const each of [this.steering, this.findings]) each.reload();
-    const [summary, servers, noticed] = await Promise.allSettled([
-      get<Summary>("/v1/internal/ui/summary"),
+    for (const each of [this.steering, this.findings, this.#totals]) each.reload();
+    const [servers, noticed] = await Promise.allSettled([
       get<Servers>("/v1/operator/autopilot/state"),
       get<Noticed>("/v1/internal/ui/overview"),
     ]);
-    if (summary.status === "fulfilled") this.summary = summary.value.value;
     if (noticed.status === "fulfilled") this.noticed = noticed.value.value;
     this.areServersHidden = servers.status === "rejected" && isDenied(servers.reason);
     if (this.areServersHidden) {
