@@ -1,7 +1,7 @@
 """Reads and writes of the replicated state."""
 
 import time
-from typing import Any, override
+from typing import Annotated, Any, override
 
 import msgspec
 
@@ -17,6 +17,7 @@ from registry.state.lists.pages import Pages
 from registry.state.machine import encode_command, encode_query
 from registry.state.results import decode_result, encoded_value, pages_decoder
 from registry.state.txn import value_writes
+from registry.values.fields.levels import Advisory
 
 WRITE = "write"
 READ = "read"
@@ -89,7 +90,7 @@ class ReadAnswer(msgspec.Struct, frozen=True, array_like=True):
     handle: int = 0
     filtered: Filtered = Filtered.NO
     #: Whether the value is a list whose pages the caller may cache (`Pages.is_shared`).
-    is_shared: bool = False
+    is_shared: Annotated[bool, Advisory] = False
 
 
 class ReadOnCall(msgspec.Struct, frozen=True, array_like=True):

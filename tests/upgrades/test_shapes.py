@@ -52,6 +52,8 @@ CASES: dict[str, tuple[str, Any, Any, str]] = {
     "a level and a default": ("table", OLD, struct(NAME, NEW, PORT), ""),
     "no level": ("table", OLD, struct(NAME, PORT, ("owner", str, "")), "Since(4)"),
     "advice in a query": ("query", OLD, struct(NAME, PORT, HINT), ""),
+    "advice in an envelope": ("envelope", OLD, struct(NAME, PORT, HINT), ""),
+    "a field of an envelope": ("envelope", OLD, struct(NAME, PORT, NEW), "no level is checked"),
     "advice in a command": ("command", OLD, struct(NAME, PORT, HINT), "Since(4)"),
     "stored advice": ("table", OLD, struct(NAME, PORT, HINT), "Since(4)"),
     "nested": ("command", nested(OLD), nested(struct(NAME, PORT, ("a", str, ""))), "Since(4)"),

@@ -27,9 +27,9 @@ class Since:
 
 
 class Advisory:
-    """Marks a field of a call or a result that only informs people, and so needs no level.
+    """Marks a field of a call or a result that only advises people or a cache, and needs no level.
 
-    Older agents ignore it or leave it empty. It must not be stored, or decide anything.
+    Older agents ignore it or leave it empty. It must not be stored, or change any result.
     """
 
 

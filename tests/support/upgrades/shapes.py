@@ -363,7 +363,8 @@ class _Comparison:
 
     def _addition_error(self, kind: str, label: str, name: str) -> str | None:
         (form, fields), level = self.new.shapes[label], self.new.levels[label, name]
-        if kind in _UNCHECKED:
+        is_advice = kind in ("query", "call", "envelope") and (label, name) in self.new.advisory
+        if kind in _UNCHECKED and not is_advice:
             return "is new, where no level is checked: put it into a command, query or call"
         if form == "union":
             return self._level_error(level, "`level = {}` in its class")
@@ -374,7 +375,7 @@ class _Comparison:
         if kind in _STORED and not is_omitted:
             remedy = "use the default UNSET" if form.startswith("map") else "use a new table"
             return f"is new, and changes the stored bytes even if it is not set: {remedy}"
-        if kind in ("query", "call") and (label, name) in self.new.advisory:
+        if is_advice:
             return None
         return self._level_error(level, "`Annotated[…, Since({})]`")
 
