@@ -3,4 +3,4 @@
 The packages in `plugins/` link to this file, so each wheel gets a copy.
 """
 
-__version__ = "0.16.0.dev0"
+__version__ = "0.16.0"
