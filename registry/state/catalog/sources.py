@@ -28,7 +28,7 @@ from registry.storage.store import Reader
 from registry.values.catalog import FAIL_OPEN_KEY, Check, InstanceHealth, Node, Service
 
 #: The pairs of `?node-meta`, in a form that can be hashed.
-type NodeMeta = frozenset[tuple[str, str]]
+NodeMeta = frozenset[tuple[str, str]]
 
 _FAIL_OPEN: Final = FAIL_OPEN_KEY.encode()
 
