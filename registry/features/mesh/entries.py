@@ -14,6 +14,8 @@ from registry.features.mesh.settings import SETTINGS
 from registry.state.acl.declarations import any_token, rows_where, validate_stored
 from registry.state.base import Command, Query, Refused, Transaction, max_index
 from registry.state.catalog.records import fold
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Records, Source
 from registry.state.tables import Table
 from registry.state.topics import Topic
 from registry.storage.store import Reader
@@ -237,7 +239,7 @@ class GetConfigEntry(Query[ConfigEntry | None], tag="config-get", frozen=True, k
         return (_entry_topic(self.kind, self.name),)
 
 
-class ListConfigEntries(Query[list[ConfigEntry]], tag="config-list", frozen=True, kw_only=True):
+class ListConfigEntries(PagedList[ConfigEntry], tag="config-list", frozen=True, kw_only=True):
     """All entries of a kind: `list[ConfigEntry]`, by name."""
 
     kind: str
@@ -248,8 +250,12 @@ class ListConfigEntries(Query[list[ConfigEntry]], tag="config-list", frozen=True
     visible = rows_where(_may_read_entry)
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[ConfigEntry]]:
-        return max_index(reader, _INDEX), self.visible(permissions, ENTRIES.scan(reader, self.kind))
+    def source(self) -> Source[ConfigEntry]:
+        return Records.of(ENTRIES, self.kind)
+
+    @override
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, _INDEX)
 
     @override
     def topics(self, reader: Reader) -> tuple[Topic, ...]:

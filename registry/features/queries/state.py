@@ -51,6 +51,8 @@ from registry.state.catalog.health import InstanceSelection, health_where
 from registry.state.catalog.lookup import has_meta, has_tags, instance_topics, wanted_tags
 from registry.state.catalog.permissions import may_read_instance
 from registry.state.catalog.records import COMPLETE_TOPIC, fold
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Records, Source
 from registry.state.tables import Table
 from registry.state.topics import Topic, table_topic
 from registry.storage.store import Reader
@@ -238,7 +240,13 @@ def after_command(tx: Transaction) -> None:
 # Queries
 
 
-class ListQueries(DiscoveryQuery[list[PreparedQuery]], tag="query-list", frozen=True, kw_only=True):
+class ListQueries(
+    DiscoveryQuery[list[PreparedQuery]],
+    PagedList[PreparedQuery],
+    tag="query-list",
+    frozen=True,
+    kw_only=True,
+):
     """All queries: `list[PreparedQuery]`, in the order of their ids."""
 
     waits_for = (table_topic("queries"),)
@@ -248,8 +256,16 @@ class ListQueries(DiscoveryQuery[list[PreparedQuery]], tag="query-list", frozen=
     visible = listed_queries
 
     @override
-    def run_as(self, permissions: Permissions, reader: Reader) -> tuple[int, list[PreparedQuery]]:
-        return max_index(reader, _INDEX), self.visible(permissions, QUERIES.scan(reader))
+    def reads_all(self, permissions: Permissions) -> bool:
+        return permissions.would_allow("acl", "", "write")
+
+    @override
+    def source(self) -> Source[PreparedQuery]:
+        return Records.of(QUERIES)
+
+    @override
+    def index(self, reader: Reader) -> int:
+        return max_index(reader, _INDEX)
 
 
 class GetQuery(

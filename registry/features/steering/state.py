@@ -1,6 +1,6 @@
 """Sets, ends and lists drains and weights, and keeps the catalog in line with them."""
 
-from collections.abc import Generator, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, Literal, override
 
 import msgspec
@@ -27,7 +27,6 @@ from registry.state.base import (
     CatalogListener,
     Command,
     Event,
-    Listing,
     Refused,
     Transaction,
     max_index,
@@ -43,6 +42,10 @@ from registry.state.catalog.records import (
     node_level_checks,
     services_of_node,
 )
+from registry.state.lists.kept import pieces_of
+from registry.state.lists.pages import Pages
+from registry.state.lists.query import PagedList
+from registry.state.lists.sources import Records
 from registry.state.tables import Table
 from registry.storage.store import Reader
 from registry.values.acl import HIDDEN
@@ -389,7 +392,7 @@ def _place(node: Node) -> object:
 # Queries
 
 
-class _TargetListing[Row: StoredDrain | StoredWeight](Listing[Row], frozen=True, kw_only=True):
+class _TargetListing[Row: StoredDrain | StoredWeight](PagedList[Row], frozen=True, kw_only=True):
     """Lists drains or weights: all, or those of `target`, or those that may affect `service`."""
 
     service: str = ""
@@ -398,6 +401,7 @@ class _TargetListing[Row: StoredDrain | StoredWeight](Listing[Row], frozen=True,
     waits_for = (storage.TOPIC,)
     cache_policy = CachePolicy()
     filtered_by = ("node", "service")
+    shows_authors = True
     authorize = any_token
 
     @override
@@ -409,31 +413,35 @@ class _TargetListing[Row: StoredDrain | StoredWeight](Listing[Row], frozen=True,
     def asks_for_hidden(self, permissions: Permissions, *, is_empty: bool) -> bool:
         return bool(self.service or self.target) and self.may_hide(permissions)
 
-    def rows_of(self, reader: Reader, table: Table[Row]) -> Generator[Row, None, int]:
+    def table(self) -> Table[Row]:
+        raise NotImplementedError
+
+    @override
+    def pages_as(self, permissions: Permissions, reader: Reader) -> tuple[int, Pages[Row]]:
+        ranges: list[Iterable[str]] = [()]
         if self.target:
-            yield from table.scan(reader, *key_of(self.target))
+            ranges = [key_of(self.target)]
         elif self.service:
-            yield from table.scan(reader, "")
-            yield from table.scan(reader, fold(self.service))
-        else:
-            yield from table.scan(reader)
-        return max_index(reader, storage.INDEX)
+            ranges = [[""], [fold(self.service)]]
+        sources = (Records.of(self.table(), *parts) for parts in ranges)
+        pieces = (piece for each in sources for piece in pieces_of(reader, each))
+        return max_index(reader, storage.INDEX), self.select(permissions, reader, pieces)
 
 
 class ReadDrains(_TargetListing[StoredDrain], tag="drain-list", frozen=True, kw_only=True):
     """Lists drains."""
 
     @override
-    def rows(self, reader: Reader) -> Generator[StoredDrain, None, int]:
-        return self.rows_of(reader, DRAINS)
+    def table(self) -> Table[StoredDrain]:
+        return DRAINS
 
 
 class ReadWeights(_TargetListing[StoredWeight], tag="weight-list", frozen=True, kw_only=True):
     """Lists weights."""
 
     @override
-    def rows(self, reader: Reader) -> Generator[StoredWeight, None, int]:
-        return self.rows_of(reader, WEIGHTS)
+    def table(self) -> Table[StoredWeight]:
+        return WEIGHTS
 
 
 def _may_read(permissions: Permissions, target: Target) -> bool:

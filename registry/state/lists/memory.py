@@ -59,10 +59,13 @@ class PageMemory:
             sizes[hash(name)] = size
             if len(sizes) > _LISTS_MAX:
                 del sizes[next(iter(sizes))]
-            total = sum(sizes.values())
-            share = kept_bytes_max() // 2
-            self._results.resize(min(_BYTES_MIN + _RESULTS_FACTOR * total, 5 * share))
-            self._rows.resize(min(_BYTES_MIN + OBJECTS_FACTOR * total, share))
+            self._resize()
+
+    def _resize(self) -> None:
+        total = sum(self._list_bytes.values())
+        share = kept_bytes_max() // 2
+        self._results.resize(min(_BYTES_MIN + _RESULTS_FACTOR * total, 5 * share))
+        self._rows.resize(min(_BYTES_MIN + OBJECTS_FACTOR * total, share))
 
     def result[T](
         self, page: bytes, how: Hashable, make: Callable[[bytes], T], size_of: Callable[[T], int]
@@ -103,6 +106,7 @@ class PageMemory:
             self._list_bytes.clear()
             self._results.clear()
             self._rows.clear()
+            self._resize()
 
 
 PAGE_MEMORY: Final = PageMemory()

@@ -18,13 +18,17 @@ class PagedList[Row](Listing[Row], frozen=True, kw_only=True):
     """A list that is made from ranges of keys, and costs as much as its change.
 
     Most subclasses only declare `source`, `index`, `visible` and perhaps `fits`. The others
-    override `pages_as`. `visible` may depend on nothing but the query and the token's rules.
+    override `pages_as`. `visible` may depend on nothing but the query and the token's rules,
+    unless the class declares `shows_authors`.
     """
 
     is_base = True
 
     #: Whether other agents may cache what they make from the pages. Only for rows without secrets.
     agents_keep_pages: ClassVar[bool] = False
+
+    #: Whether the rows have authors. `visible` then also depends on the token's accessor.
+    shows_authors: ClassVar[bool] = False
 
     def source(self) -> Source[Row]:
         raise NotImplementedError
@@ -42,7 +46,7 @@ class PagedList[Row](Listing[Row], frozen=True, kw_only=True):
 
     def reads_all(self, permissions: Permissions) -> bool:
         """Whether `visible` returns all rows unchanged, so that no page has to be decoded."""
-        resources = self.filtered_by
+        resources = () if self.shows_authors else self.filtered_by
         return bool(resources) and all(permissions.allows_all(it, "read") for it in resources)
 
     def pages_as(
@@ -122,7 +126,8 @@ def selection[Item, Row](
     rows = shared_pages(reader, decoders[1], ())
     name = encode(query)
     rules = permissions.identity
-    how = None if rules is None else (name, rules)
+    accessor = permissions.accessor if isinstance(query, PagedList) and query.shows_authors else ""
+    how = None if rules is None else (name, rules, accessor)
 
     def select(found: list[Item]) -> _Selected:
         own = permissions if permissions is ALL_PERMISSIONS else FilteringPermissions(permissions)

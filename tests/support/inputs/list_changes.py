@@ -12,8 +12,12 @@ from registry.features.acl.state.legacy import ListLegacyTokens
 from registry.features.acl.state.login import ListAuthMethods, ListBindingRules, ListOidcMethods
 from registry.features.acl.state.policies import DeletePolicy, ListPolicies, ListRoles, SetPolicy
 from registry.features.acl.state.tokens import CreateToken, DeleteToken, ListTokens
+from registry.features.appconfig.store.application_queries import ListApplications
 from registry.features.console.state.health import NodeStates, NodeZones, ServiceStates
 from registry.features.dns.names_below import HasNamesBelow
+from registry.features.mesh.entries import ListConfigEntries
+from registry.features.queries.state import ListQueries
+from registry.features.steering.state import ReadDrains, ReadWeights
 from registry.state.acl.replicas import ListAclVersions
 from registry.state.acl.tables import POLICIES
 from registry.state.base import Command, Query
@@ -58,6 +62,17 @@ RULES = [
     rules(acl="read"),
 ]
 PERMISSIONS = [ALL_PERMISSIONS, *(Permissions(parse_rules(each, "p")) for each in RULES)]
+
+
+#: The lists that only `RandomCommands` changes.
+LISTS_OF_FEATURES: list[Query] = [
+    ListApplications(),
+    ListQueries(),
+    ListConfigEntries(kind="service-defaults"),
+    ReadDrains(),
+    ReadDrains(service="Web"),
+    ReadWeights(),
+]
 
 
 def every_list(now_ms: int) -> list[Query]:

@@ -1,12 +1,12 @@
 """The applications and repositories that a token may see, and the overrides of one application."""
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cache, partial
 from typing import override
 
 from msgspec.structs import replace
 
-from registry.acl.permissions import Permissions
+from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.api_objects.releases import ApplicationObject, RepositoryObject, UnfinishedObject
 from registry.appconfig.revisions.comparison import RevisionPair, needed_objects
 from registry.features.appconfig.rollout.queries import is_approvable
@@ -16,6 +16,7 @@ from registry.features.appconfig.store.newest_files import lacks_files
 from registry.features.appconfig.store.release_queries import shown_time
 from registry.features.appconfig.tables.objects import get_revision, packed_object
 from registry.features.appconfig.tables.permissions import (
+    ROOT,
     folder_of,
     may_list,
     may_read,
@@ -32,6 +33,7 @@ from registry.features.appconfig.tables.repositories import (
     owned_claims,
 )
 from registry.features.appconfig.tables.served_releases import (
+    SERVED_RELEASES,
     ServedRelease,
     known_applications,
     named_services,
@@ -43,12 +45,16 @@ from registry.features.appconfig.tables.spring_permissions import validate_other
 from registry.state.acl.declarations import any_token, unfiltered
 from registry.state.base import Listing, Query
 from registry.state.catalog.records import fold, instances_of
+from registry.state.lists.kept import pages_of
+from registry.state.lists.pages import Pages, encode
+from registry.state.lists.query import PagedList, shared_pages
+from registry.state.lists.sources import Pair, Source
 from registry.state.topics import Topic
 from registry.storage.store import Reader
 
 
 class ListApplications(
-    Listing[ApplicationObject], tag="config-release-applications", frozen=True, kw_only=True
+    PagedList[ApplicationObject], tag="config-release-applications", frozen=True, kw_only=True
 ):
     """Lists the known applications (`ServedRelease.is_known`), sorted by name.
 
@@ -67,9 +73,12 @@ class ListApplications(
     visible = unfiltered
 
     @override
-    def rows_as(
+    def pages_as(
         self, permissions: Permissions, reader: Reader
-    ) -> Generator[ApplicationObject, None, int]:
+    ) -> tuple[int, Pages[ApplicationObject] | list[ApplicationObject]]:
+        if not (self.app or self.service) and permissions.allows_all("key", "read", ROOT):
+            source = _Applications(SERVED_RELEASES.prefix)
+            return 0, shared_pages(reader, source.decode, source.pieces_for(permissions, reader))
         rows = [served_release_of(reader, self.app)] if self.app else known_applications(reader)
         if self.service:
             service = fold(self.service)
@@ -77,10 +86,41 @@ class ListApplications(
             rows = (
                 it for it in rows if it.app in reported or service in named_services(reader, it)
             )
-        # A release lists all its applications, so it must not be read again for each of them.
-        origin_of = cache(partial(_time_and_message, reader))
-        yield from filter(None, (_application(permissions, reader, it, origin_of) for it in rows))
-        return 0
+        return 0, _applications(permissions, reader, rows)
+
+
+class _Applications(Source[ApplicationObject], frozen=True):
+    """The known applications, for a token that may read all. A note of 1 means a rollout."""
+
+    item = ApplicationObject
+    rows_max = 32  # each row decodes a revision
+
+    @override
+    def read(self, reader: Reader, pairs: list[Pair]) -> list[ApplicationObject]:
+        rows = (SERVED_RELEASES.decode(raw) for _, raw in pairs)
+        return _applications(ALL_PERMISSIONS, reader, (it for it in rows if it.is_known))
+
+    @override
+    def note(self, pairs: list[Pair], encoded: bytes) -> int:
+        return bool(encoded) and any(row.rollout for row in self.decode(encoded))
+
+    def pieces_for(self, permissions: Permissions, reader: Reader) -> Iterator[bytes]:
+        """Yield the pages, with the answer whether this token may approve each rollout."""
+
+        def own(row: ApplicationObject) -> ApplicationObject:
+            return replace(row, rollout=row.rollout and _unfinished(permissions, reader, row.name))
+
+        for page in pages_of(reader, self):
+            for piece in page.pieces:
+                yield encode(list(map(own, self.decode(piece)))) if page.note else piece
+
+
+def _applications(
+    permissions: Permissions, reader: Reader, rows: Iterable[ServedRelease]
+) -> list[ApplicationObject]:
+    # A release lists all its applications, so it must not be read again for each of them.
+    origin_of = cache(partial(_time_and_message, reader))
+    return list(filter(None, (_application(permissions, reader, it, origin_of) for it in rows)))
 
 
 def _reported_by(permissions: Permissions, reader: Reader, service: str) -> set[str]:

@@ -28,7 +28,14 @@ from registry.storage.throttled import TakesLong
 from support.access.guarded import ROOT, guarded_agent
 from support.agents.servers import client_of
 from support.agents.state import newest_replica
-from support.inputs.list_changes import PERMISSIONS, RULES, any_change, every_list, small_pages
+from support.inputs.list_changes import (
+    LISTS_OF_FEATURES,
+    PERMISSIONS,
+    RULES,
+    any_change,
+    every_list,
+    small_pages,
+)
 from support.inputs.random_acl import acl_history
 from support.inputs.random_commands import RandomCommands
 from support.runs.seeds import seed_from
@@ -132,9 +139,29 @@ async def test_each_list_equals_the_uncached_one(is_tight, monkeypatch):
     assert min(seen.values()) > 10, seen
 
 
+def test_the_lists_of_features_equal_the_uncached_ones():
+    rng = random.Random(SEED)
+    replica = newest_replica()
+    machine = replica.machine
+    commands = RandomCommands(rng, replica.now_ms)
+    results = {query: set() for query in LISTS_OF_FEATURES}
+    for step in range(300):
+        replica.apply_all([commands.draw(replica.index + at) for at in range(1, 6)])
+        for query, seen in results.items():
+            token = rng.choice(PERMISSIONS[:3])
+            asked, expected = FilteringPermissions(token), FilteringPermissions(token)
+            reader = machine.lists.at_present()(machine.reader)
+            index, found = run_query(query, asked, reader, takes_pages=False)
+            right = *query.run_as(expected, machine.reader), expected.has_hidden
+            where = f"REGISTRY_LISTS_SEED={SEED}, step {step}, {query}"
+            assert (index, found, asked.has_hidden) == right, where
+            seen.add(repr(found))
+    assert min(map(len, results.values())) > 2, {it: len(results[it]) for it in results}
+
+
 def test_the_history_reads_every_paged_list():
     paged = {each for each in SCHEMA.queries if issubclass(each, PagedList)}
-    assert paged - set(map(type, every_list(0))) == set()
+    assert paged - set(map(type, [*every_list(0), *LISTS_OF_FEATURES])) == set()
 
 
 @pytest.mark.parametrize("forgotten", ["get", "scan"])

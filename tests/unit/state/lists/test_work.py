@@ -11,7 +11,9 @@ from registry.acl.permissions import ALL_PERMISSIONS, Permissions
 from registry.acl.rules import AclRule
 from registry.acl.usage import RecordingPermissions
 from registry.features.acl.state.tokens import CreateToken, ListTokens
+from registry.features.appconfig.store.application_queries import ListApplications
 from registry.features.console.state.health import AGE_MAX_MS, ServiceStates
+from registry.features.steering.state import ReadDrains, SetDrain
 from registry.http.api import JSON_TYPE, ApiResponse
 from registry.http.endpoints import catalog
 from registry.http.responses import encoder
@@ -21,7 +23,7 @@ from registry.server import long_reads
 from registry.server.long_reads import answer_on_snapshot, run_query
 from registry.server.reads.filters import compile_expression
 from registry.server.views import rows as view_rows
-from registry.state.base import ReadOptions, ReadResult
+from registry.state.base import ReadOptions, ReadResult, WriteOrigin
 from registry.state.catalog import fail_open, queries, summaries
 from registry.state.catalog.addresses import FindAddress
 from registry.state.catalog.commands import Register
@@ -44,10 +46,12 @@ from registry.state.sessions import SessionCreate, SessionList, SessionsOfNode
 from registry.values.acl import Token
 from registry.values.catalog import FAIL_OPEN_KEY, Check, CheckSpec, Service
 from registry.values.coordinates import Coordinate
+from registry.values.steering import Target
 from support.access.guarded import ROOT, guarded_agent
 from support.agents.servers import client_of
 from support.agents.state import Replica, RowCounter, newest_replica
 from support.inputs.list_changes import small_pages
+from support.inputs.releases import release_of
 
 ROWS = 300
 WEB = ServiceHealth(name="web")
@@ -249,6 +253,29 @@ def test_the_keys_of_large_values_are_not_all_read_again(constants):
         replica.apply(KvSet(key=b"150", value=bytes(900), flags=version))
         stored = read(replica, KvKeys())[1]
     assert stored < 10
+
+
+def test_a_release_costs_the_list_of_applications_one_page(constants):
+    constants.setattr(f"{ListApplications.__module__}._Applications.rows_max", 4)
+    replica = newest_replica()
+    apps = [f"app{number:02}" for number in range(60)]
+    replica.apply(release_of({app: {"a": 1} for app in apps}))
+    _, first = read(replica, ListApplications())
+    replica.apply(release_of({"app30": {"a": 2}}))
+    value, second = read(replica, ListApplications())
+    assert 0 < second < first // 6
+    assert list(value.rows()) == [replica.ask(ListApplications(app=app))[0] for app in apps]
+
+
+def test_tokens_with_equal_rules_each_see_only_their_own_authors():
+    replica = filled(2)
+    origin = WriteOrigin(accessor="ann")
+    replica.apply(SetDrain(target=Target(node="n0000"), origin=origin))
+    rules = [AclRule(each, "", True, "read") for each in ("node", "service")]
+    for accessor in "ann", "bob", "ann":
+        token = Permissions(rules, accessor=accessor)
+        (drain,) = read(replica, ReadDrains(), FilteringPermissions(token))[0].rows()
+        assert (drain.author is not None) == (accessor == "ann")
 
 
 def test_a_token_whose_use_is_recorded_has_each_row_checked_in_each_read():
