@@ -45,7 +45,7 @@ def check_text(check: CheckState) -> str:
 
 
 def capacity_text(service: ServiceState) -> str:
-    others = {"with a warning": service.warning, "in maintenance": service.maintenance}
+    others = {"with a warning": service.warning, "out of service": service.maintenance}
     parts = [f"{count} {what}" for what, count in others.items() if count]
     return ", ".join([f"{service.healthy} of {service.instances} healthy", *parts])
 

@@ -41,7 +41,7 @@ def _row(group: FailureGroup, *, names_all: bool) -> tuple[str, list[str]]:
     if group.kind == "service":
         harm = f"{group.services[0].healthy} of {group.services[0].instances} healthy"
         if (planned := group.services[0].maintenance) and group.check.status != MAINTENANCE:
-            facts.append(f"{planned} in maintenance")
+            facts.append(f"{planned} out of service")
     else:
         harm = f"affects {screen.counted(len(group.services), 'service')}"
         names = list(map(_harm_text, group.services))

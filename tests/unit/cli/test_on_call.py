@@ -151,7 +151,7 @@ def test_status_ranks_failures_by_harm_and_keeps_maintenance_apart(run: RunComma
     ]
     assert "4 failing, 1 with warnings" in done.out
     assert "node maintenance: new kernel" in done.out
-    assert "refused; 1 in maintenance" in done.out
+    assert "refused; 1 out of service" in done.out
     facts = json.loads(run("status", "-format=json").out)
     assert [(each["Name"], each["Leader"]) for each in facts["Servers"]] == [
         (facts["Leader"], True)
