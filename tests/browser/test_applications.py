@@ -458,3 +458,59 @@ def test_a_values_form_follows_a_change_until_it_is_touched_and_then_warns(page,
     press(main, "Discard")
     expect(field).to_have_value(re.compile("voucher"))
     expect(main).not_to_contain_text("Somebody has changed")
+
+
+@pytest.mark.parametrize(
+    ("app", "place"), [("mint", "applications/mint"), ("kiln", "applications")]
+)
+def test_a_review_follows_its_release_when_that_is_replaced(page, admin, inspect, app, place):
+    policy = "rollout: {approval: true}"
+    release(admin, app, "First release", 10)
+    number = release(admin, app, "Raise the pool size", 20, policy)
+    open_as(page, f"{place}?release={number}")
+    dialog = page.get_by_role("dialog")
+    expect(dialog.get_by_role("button", name="Approve")).to_be_visible()
+    release(admin, app, "Raise it further", 30, policy)
+    expect(dialog).to_contain_text("This release no longer waits for approval")
+    expect(dialog).to_contain_text("replaced")
+    expect(dialog).not_to_contain_text("waits for your approval")
+    expect(dialog.get_by_role("button", name="Approve")).to_be_hidden()
+    inspect("review-replaced")
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_rollback_offers_the_new_plan_after_another_release(page, admin, inspect, is_running):
+    app = f"tram{is_running:d}"
+    _, shown = (release(admin, app, "Resize the pool", pool) for pool in (1, 2))
+    if is_running:
+        start_instances(admin, app, 2, shown)
+    main = open_as(page, f"applications/{app}")
+    dialog = page.get_by_role("dialog")
+    press(main, "Roll back")
+    expect(row(dialog, "db.pool")).to_contain_text("2 → 1")
+    newer = release(admin, app, "Somebody is quicker", 3)
+    press(dialog, "Roll back")
+    expect(dialog).to_contain_text(f"A rollback would now undo release {newer}, not {shown}")
+    inspect("rollback-overtaken")
+    assert admin.get("/v1/release/list", {"app": app}).json()[0]["Number"] == newer
+    press(dialog, "Review the new plan")
+    expect(dialog).to_contain_text(f"Roll back release {newer}")
+    expect(dialog).to_contain_text(f"This ends release {newer}" if is_running else "3 → 2")
+    press(dialog, "Roll back")
+    expect(dialog).to_be_hidden()
+    assert "Rollout" not in admin.get(f"/v1/release/status/{app}").json()
+    assert pool_of(admin, app) == 2
+
+
+def test_the_rejection_of_a_replaced_release_does_not_become_a_rollback(page, admin):
+    policy = "rollout: {approval: true}"
+    for pool in 1, 2:
+        release(admin, "barge", "Resize the pool", pool)
+    release(admin, "barge", "Ask for approval", 3, policy)
+    press(open_as(page, "applications/barge"), "Reject")
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("This ends release")
+    release(admin, "barge", "Ask again", 4, policy)
+    press(dialog, "Reject")
+    expect(dialog).to_contain_text("The servers would refuse this")
+    expect(dialog.get_by_role("button")).to_have_text(["", "Cancel"])

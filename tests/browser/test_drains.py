@@ -179,3 +179,19 @@ def test_the_list_of_nodes_shows_a_drain(page, site, take_picture, target, text)
         PATH, {name.lower().replace("eid", "e-id"): it for name, it in target.items()}
     )
     expect(rows).to_have_count(0)
+
+
+CUT_PLACEHOLDERS = """inputs => inputs.filter((input) => {
+    input.value = input.placeholder;
+    return input.scrollWidth > input.clientWidth;
+}).map((input) => input.placeholder)"""
+
+
+@pytest.mark.parametrize("action", ["Drain", "Weight"])
+def test_the_placeholders_fit_on_a_phone(page: Page, action: str) -> None:
+    page.set_viewport_size(PHONE)
+    page.goto("services/web")
+    press(page, action)
+    inputs = page.get_by_role("dialog").locator("input[placeholder]")
+    expect(inputs.first).to_be_visible()
+    assert inputs.evaluate_all(CUT_PLACEHOLDERS) == []

@@ -461,3 +461,39 @@ def test_a_comparison_shows_a_change_of_flags_or_of_line_ends(page, client, take
     expect(main.get_by_text(f"Flags: {LOCK_FLAGS + 1} → 3")).to_have_count(2)
     expect(main.locator(".cm-changedLine").first).to_be_visible()
     inspect_page(page, "key-comparison", take_picture)
+
+
+@pytest.mark.parametrize(("action", "button"), [("Copy to…", "Copy"), ("Rename", "Move")])
+def test_a_copy_or_move_stops_for_a_value_that_the_user_has_not_seen(page, client, action, button):
+    source, target = f"unseen/{button}", f"unseen/{button}2"
+    client.kv_put(source, b"mine")
+    dialog = begin(page, source, action)
+    dialog.get_by_label("New name").fill(target)
+    client.kv_put(source, b"theirs")
+    press(dialog, button)
+    expect(dialog).to_contain_text("Someone else has saved this key")
+    expect(dialog).to_contain_text("theirs")
+    assert client.kv_get(target) is None
+    press(dialog, button)
+    expect(dialog).to_be_hidden()
+    assert client.kv_get(target) == b"theirs"
+
+
+def test_the_rename_of_a_key_ends_well_although_its_page_notices_the_deletion(page, client):
+    client.kv_put("renamed/old", b"1")
+    held = []
+
+    def hold_deletion(route):
+        if "delete-cas" in route.request.post_data:
+            held.append((route, route.fetch()))
+        else:
+            route.continue_()
+
+    page.route("**/v1/txn*", hold_deletion)
+    move(page, "renamed/old", "renamed/new")
+    expect(page.get_by_text("It may have been deleted or moved")).to_be_attached()
+    wait_until(lambda: page.evaluate("true") and held, "the response to the deletion")
+    route, response = held[0]
+    route.fulfill(response=response)
+    expect(page.get_by_role("heading", name="new", exact=True)).to_be_visible()
+    assert page.get_by_text("Stopped").count() == 0

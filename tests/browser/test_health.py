@@ -181,7 +181,7 @@ def test_the_overview_ranks_failures_by_harm_and_keeps_maintenance_apart(
     expect(rows(page, "Most urgent first").locator(".title")).to_contain_text(
         [
             "planned Node in maintenance 1 service affected",
-            "billing 0 of 2 healthy 1 in maintenance",
+            "billing 0 of 2 healthy 1 out of service",
             "dead Node check failing 1 service affected",
             "payments 0 of 2 healthy",
             "search 2 of 4 healthy",

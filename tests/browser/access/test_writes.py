@@ -105,7 +105,7 @@ def import_keys(page, admin, name):
     return Ready(button_of(page, "Import|Continue"), lambda: admin.kv_get(f"{name}/a") == b"new")
 
 
-@control("Apply")
+@control("Transfer")
 def copy_key(page, admin, name):
     admin.kv_put(name, b"old")
     ask(page, f"kv/{name}", "Copy to…").get_by_label("New name").fill(f"{name}2")

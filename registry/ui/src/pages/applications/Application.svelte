@@ -147,8 +147,12 @@
     <Notice kind="bad" title={t("failed")}>{found.problem}</Notice>
   {/if}
 </div>
-{#if opened}{#key opened}<ReleaseDialog app={name} number={opened} onApproved={reload} />{/key}{/if}
-{#if proposal}<PlanDialog {proposal} newest={Math.max(served, releases.value?.[0]?.Number ?? 0)} close={closePlan} />{/if}
+{#if opened}{#key opened}<ReleaseDialog app={name} number={opened} news={releases.value} onApproved={reload} />{/key}{/if}
+{#if proposal}
+  {#key proposal}
+    <PlanDialog {proposal} {propose} undoable={isRunning ? rollout!.Release : served} newest={Math.max(served, releases.value?.[0]?.Number ?? 0)} close={closePlan} />
+  {/key}
+{/if}
 
 <style>
   .current { margin-top: -0.6rem; gap: 0.1rem 0.75rem; overflow-wrap: anywhere; }

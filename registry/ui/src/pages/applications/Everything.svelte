@@ -87,7 +87,7 @@
     </Empty>
   {/if}
 </div>
-{#if opened}{#key opened}<ReleaseDialog app="" number={opened} onApproved={releases.reload} />{/key}{/if}
+{#if opened}{#key opened}<ReleaseDialog app="" number={opened} news={listed.value} onApproved={releases.reload} />{/key}{/if}
 
 <style>
   .example { display: flex; align-items: start; gap: 0.5rem; margin: 1rem 0; padding: 0.8rem 0.5rem 0.8rem 1rem; color: var(--text); text-align: left; }

@@ -12,11 +12,20 @@
   import Changes from "./Changes.svelte";
   import Gaps from "./Gaps.svelte";
   import { isMade } from "./recognition";
-  import { plannedFor, planOf, type Plan, type Proposal } from "./releases";
+  import { plannedFor, planOf, undoing, type Plan, type Proposal } from "./releases";
   import { t } from "./words";
 
-  /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. `newest` is the application's last release. */
-  const { proposal, newest, close }: { proposal: Proposal; newest: number; close: (isReleased: boolean) => void } = $props();
+  /** Shows the plan of an override, a rollback or resumed files, and releases exactly that. */
+  const { proposal, propose, undoable, newest, close }: {
+    proposal: Proposal;
+    /** Opens this dialog again with another proposal. */
+    propose: (proposal: Proposal) => void;
+    /** The release that a rollback would undo now. */
+    undoable: number;
+    /** The application's last release. */
+    newest: number;
+    close: (isReleased: boolean) => void;
+  } = $props();
 
   const CONFLICT = 409;
 
@@ -29,6 +38,8 @@
 
   const wanted = $derived({ ...proposal.body, Force: isForced || undefined, KeepOwn: keepsOwn || undefined });
   const planned = $derived((void attempts, plannedFor(wanted, proposal.undoes)));
+  /** A rejection is about its own release alone, and must not turn into a rollback. */
+  const isOvertaken = $derived(!!proposal.undoes && !proposal.isRejection && !!undoable && undoable !== proposal.undoes);
   /** Whether a refused change is only refused because a profile keeps a value of its own. */
   const passesIfKept = async (): Promise<boolean> => !!wanted.Set && !keepsOwn && planOf({ ...wanted, KeepOwn: true }).then(() => true, () => false);
 
@@ -93,7 +104,11 @@
         {#each plan.Warnings as warning}<Notice kind="warn" title={inOwnWords(warning)} />{/each}
       {/if}
     {:catch problem}
-      <Notice kind="bad" title={t("wouldRefuse")}>{problemText(problem)}</Notice>
+      {#if isOvertaken}
+        <Notice kind="warn" title={t("overtaken", { number: String(undoable), shown: String(proposal.undoes) })} />
+      {:else}
+        <Notice kind="bad" title={t("wouldRefuse")}>{problemText(problem)}</Notice>
+      {/if}
     {/await}
   </div>
   {#snippet actions()}
@@ -102,6 +117,7 @@
       {#if proposal.body.Resume && plan.Stopped.length}<button class="button" onclick={() => (isForced = true)}>{t("force")}</button>{/if}
       <button class="button main" disabled={writer.isRunning || !plan.Changed} onclick={() => release(body, plan)}>{t(proposal.isRejection ? "reject" : proposal.body.Rollback ? "rollBack" : "releaseIt")}</button>
     {:catch}
+      {#if isOvertaken}<button class="button main" onclick={() => propose(undoing(app, undoable))}>{t("planAgain")}</button>{/if}
       {#await passesIfKept() then passes}{#if passes}<button class="button" onclick={() => (keepsOwn = true)}>{t("keepOwn")}</button>{/if}{/await}
     {/await}
   {/snippet}

@@ -18,6 +18,7 @@
   import { has } from "./plugins";
   import Reading from "./Reading.svelte";
   import { read, type Entry } from "./store";
+  import Transfer from "./Transfer.svelte";
   import { bytesOf, textOf } from "../../lib/value";
 
   /** Shows one key, or edits it with `?edit`. Updates when the key changes. */
@@ -50,6 +51,8 @@
   let seen = $state.raw<Entry>();
   let problem = $state("");
   let denial = $state("");
+  /** The open dialog for a copy or a move. It is not part of `Reading`, which is gone once a move has deleted the key. */
+  let transfer = $state.raw<{ entry: Entry; isMove: boolean }>();
   const isText = $derived(!entry || textOf(bytesOf(entry.Value)) !== null);
   const isEditing = $derived(router.place.query.has("edit"));
 
@@ -95,7 +98,7 @@
   {#if isEditing && isText}
     <Edit {name} {entry} />
   {:else if entry}
-    <Reading {entry} {change} seen={seen ?? entry} take={() => (seen = entry ?? undefined)} {edit} />
+    <Reading {entry} {change} seen={seen ?? entry} take={() => (seen = entry ?? undefined)} {edit} transfer={(isMove) => (transfer = { entry: entry!, isMove })} />
   {:else}
     <div><Path {name} /><h1>{lastPart(name)}</h1></div>
     <Notice icon="kv" title={t("none", { name })}>
@@ -105,4 +108,5 @@
     {#if has("kv")}<History {name} entry={null} />{/if}
   {/if}
   {#if !isEditing}<Section feed={timeline} />{/if}
+  {#if transfer}<Transfer {name} entry={transfer.entry} isMove={transfer.isMove} close={() => (transfer = undefined)} />{/if}
 {/if}

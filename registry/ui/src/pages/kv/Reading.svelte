@@ -18,13 +18,12 @@
   import { has } from "./plugins";
   import Replace from "./Replace.svelte";
   import type { Entry } from "./store";
-  import Transfer from "./Transfer.svelte";
   import { bytesOf, download, textOf } from "../../lib/value";
   import Value from "./Value.svelte";
   import { t } from "./words";
 
   /** The value and actions of a key. */
-  const { entry, change, seen, take, edit }: {
+  const { entry, change, seen, take, edit, transfer }: {
     entry: Entry;
     /** The timeline's entry for the last write. */
     change?: Change;
@@ -33,6 +32,7 @@
     /** Called when the user acknowledges `entry`. */
     take: () => void;
     edit: () => void;
+    transfer: (isMove: boolean) => void;
   } = $props();
 
   const own = words(
@@ -58,7 +58,7 @@
     },
   );
 
-  let dialog = $state<"" | "copy" | "move" | "delete" | "replace">("");
+  let dialog = $state<"" | "delete" | "replace">("");
   const value = $derived(bytesOf(entry.Value));
   const text = $derived(textOf(value));
   const isPast = $derived(has("kv") && router.place.query.has("history"));
@@ -77,8 +77,8 @@
   ]);
   /** These actions have text labels, because their icons are not obvious. */
   const named = $derived<Action[]>([
-    { title: own("rename"), icon: "next", run: () => (dialog = "move"), denial: ofKey },
-    { title: own("copy"), icon: "folder", run: () => (dialog = "copy"), denial: writeDenial("key", "", "some") },
+    { title: own("rename"), icon: "next", run: () => transfer(true), denial: ofKey },
+    { title: own("copy"), icon: "folder", run: () => transfer(false), denial: writeDenial("key", "", "some") },
   ]);
   offer(() => [{ title: own("edit"), icon: "edit", run: edit, denial: ofKey }, ...actions, ...named]);
 </script>
@@ -106,7 +106,6 @@
 {:else}<Value {entry} {value} {text} />{/if}
 <Panels page="key" subject={entry.Key} />
 
-{#if dialog === "copy" || dialog === "move"}<Transfer name={entry.Key} isMove={dialog === "move"} close={() => (dialog = "")} />{/if}
 {#if dialog === "delete"}<Deletion {entry} close={() => (dialog = "")} />{/if}
 {#if dialog === "replace"}<Replace {entry} close={() => (dialog = "")} />{/if}
 

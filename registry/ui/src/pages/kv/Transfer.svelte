@@ -3,19 +3,22 @@
   import { folderDenial, guard, writeDenial } from "../../lib/access/guard";
   import { Draft } from "../../lib/draft.svelte";
   import { router } from "../../lib/router.svelte";
-  import { attempt, say } from "../../lib/toasts.svelte";
+  import { say } from "../../lib/toasts.svelte";
   import { words } from "../../lib/words";
+  import { Writer } from "../../lib/write.svelte";
   import Dialog from "../../parts/Dialog.svelte";
   import Notice from "../../parts/Notice.svelte";
+  import WriteProblem from "../../parts/WriteProblem.svelte";
   import Apply from "./Apply.svelte";
   import { compared, type Change } from "./changes";
   import { asFolder, isFolder } from "./names";
   import { placeOf } from "./places";
-  import { read, readBelow } from "./store";
+  import { readBelow, seenKey, type Entry } from "./store";
+  import TheirChange from "./TheirChange.svelte";
   import { t } from "./words";
 
-  /** Renames, moves or copies a key or a folder with all that is in it. */
-  const { name, isMove, close }: { name: string; isMove: boolean; close: () => void } = $props();
+  /** Renames, moves or copies a folder with all that is in it, or the version `entry` of a key. */
+  const { name, entry, isMove, close }: { name: string; entry?: Entry; isMove: boolean; close: () => void } = $props();
 
   const own = words(
     {
@@ -50,7 +53,8 @@
 
   const { fields, drop } = untrack(() => new Draft(`${isMove ? "move" : "copy"}/${name}`, { wanted: name, reason: "" }));
   const { wanted, reason } = $derived(fields);
-  let isReading = $state(false);
+  const seen = untrack(() => (entry ? seenKey(name, entry) : null));
+  const writer = new Writer();
   let changes = $state.raw<Change[]>();
 
   const target = $derived(isFolder(name) ? asFolder(wanted) : wanted.trim());
@@ -65,7 +69,7 @@
   const leftOut = $derived(isFolder(name) && folderDenial(name) ? t("leftOut", { name }) : "");
 
   async function plan(): Promise<void> {
-    const entries = isFolder(name) ? await readBelow(name) : [await read(name)].filter((each) => each !== null);
+    const entries = seen ? [seen.value].filter((each) => each !== null) : await readBelow(name);
     if (!entries.length) throw new Error(own("gone", { name }));
     const unnamed = entries.find((each) => each.KeyBase64);
     if (unnamed) throw new Error(own("bytes", { name: unnamed.Key }));
@@ -79,11 +83,10 @@
     );
   }
 
-  async function onsubmit(event: SubmitEvent): Promise<void> {
+  function onsubmit(event: SubmitEvent): void {
     event.preventDefault();
-    isReading = true;
-    await attempt(plan);
-    isReading = false;
+    // The plan only reads. `Apply` sends the writes, and looks for those whose response is lost.
+    void writer.run({ seen, send: plan, isMade: async () => false });
   }
 
   function finished(): void {
@@ -95,17 +98,19 @@
   }
 </script>
 
-<Dialog title={own(isMove ? "move" : "copy", { name })} isBusy={isReading} bind:open={() => true, (isOpen) => isOpen || close()}>
+<Dialog title={own(isMove ? "move" : "copy", { name })} isBusy={writer.isRunning} bind:open={() => true, (isOpen) => isOpen || close()}>
   <div class="stack">
     {#if leftOut}<Notice kind="warn" icon="shield" title={leftOut} />{/if}
     {#if changes}
       <Apply {changes} {reason} action={own(isMove ? "goMove" : "goCopy")} needsConfirmation={false} {finished} />
     {:else}
+      <WriteProblem {writer} />
+      {#if seen}<TheirChange {seen} />{/if}
       <form class="stack" {onsubmit}>
         <label>{own("to")}<input class="mono" bind:value={fields.wanted} required spellcheck="false" autocapitalize="off" /></label>
         <label>{t("reason")}<input bind:value={fields.reason} maxlength="1000" placeholder={t("reasonHint")} /></label>
         <p class="faint small">{problem || denial || own(isMove ? "moveAbout" : "copyAbout")}</p>
-        <button class="button main" disabled={!!problem || isReading} {@attach guard(denial)}>{own(isMove ? "goMove" : "goCopy")}</button>
+        <button class="button main" disabled={!!problem || writer.isRunning} {@attach guard(denial)}>{own(isMove ? "goMove" : "goCopy")}</button>
       </form>
     {/if}
   </div>

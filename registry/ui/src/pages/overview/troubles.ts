@@ -82,7 +82,7 @@ const capacity = ({ Healthy, Instances }: Pick<ServiceState, "Healthy" | "Instan
 
 const notesOf = (service: ServiceState): string[] => [
   ...(service.Warning ? [t("withWarning", { n: service.Warning })] : []),
-  ...(service.Maintenance ? [t("inMaintenance", { n: service.Maintenance })] : []),
+  ...(service.Maintenance ? [t("outOfService", { n: service.Maintenance })] : []),
   ...(service.Flapping ? [catalogText("flapping")] : []),
 ];
 

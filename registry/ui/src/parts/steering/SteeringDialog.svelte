@@ -158,4 +158,7 @@
   input:disabled { border-color: transparent; background: var(--hover); }
   p { overflow-wrap: anywhere; }
   .problem { width: 100%; }
+  @media (max-width: 40rem) {
+    form > div.two { grid-template-columns: minmax(0, 1fr); }
+  }
 </style>
