@@ -34,7 +34,6 @@ from registry.state.catalog.records import (
     get_node_by_id,
     get_service,
 )
-from registry.state.key_listings import KvList
 from registry.state.kv import KeyCommand, KeyWrite, KvEntry
 from registry.state.level import state_level
 from registry.state.tables import rows_under
@@ -352,13 +351,20 @@ def _trees(operations: Sequence[TxnOperation]) -> dict[int, bytes]:
 def _readable_keys(
     permissions: Permissions, reader: Reader, prefixes: Iterable[bytes]
 ) -> list[KvResult]:
-    """Read the keys that have any of the prefixes and that the token may read, in key order."""
+    """Read the keys that have any of the prefixes and that the token may read, in key order.
+
+    It uses no pages of lists, because those would keep the hidden values too.
+    """
     found: list[KvResult] = []
     outer = None
     for prefix in sorted(prefixes):
         if outer is None or not prefix.startswith(outer):
             outer = prefix
-            found += starmap(KvResult, KvList(prefix=prefix).run_as(permissions, reader)[1])
+            # Do not scan a hidden prefix: the timing would let a client guess its keys.
+            pairs = () if permissions.hides_all("key", prefix) else kv.list_entries(reader, prefix)
+            if not permissions.allows_all("key", "read", prefix):
+                pairs = (each for each in pairs if permissions.allows("key", each[0], "read"))
+            found += starmap(KvResult, pairs)
     return found
 
 
