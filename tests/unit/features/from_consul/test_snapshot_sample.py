@@ -79,6 +79,9 @@ async def test_each_recorded_body_is_answered_equally(agent: Guarded) -> None:
         theirs = without_own(recorded["body"])
         if path == "/v1/acl/tokens":  # like today's Consul, we list the secrets
             ours = [{name: each[name] for name in each.keys() - {"SecretID"}} for each in ours]
+            theirs.sort(key=lambda each: each["AccessorID"])  # Consul sorts by secret
+        if path == "/v1/acl/list":  # also sorted by accessor, which this list does not show
+            ours.sort(key=lambda each: each["ID"])
         if path == f"/v1/acl/policy/{MANAGEMENT_POLICY_ID}":  # it covers our own resources too
             theirs = theirs | {"Rules": BUILTIN_RULES[MANAGEMENT_POLICY_ID]}
         assert ours == theirs, path
