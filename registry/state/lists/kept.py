@@ -44,6 +44,8 @@ class _List:
     parts: list[Page | KeyRange]
     tables: frozenset[bytes]
     size: int
+    #: The bytes of the pages' items, without the memory for keeping track of them.
+    item_bytes: int = 0
 
 
 class KeptLists:
@@ -56,7 +58,7 @@ class KeptLists:
         self._bytes_max = kept_bytes_max()
         self._lists = BoundedDict[Hashable, _List](self._bytes_max)
         self._sweep_bytes = _SWEEP_BYTES
-        self._noted_bytes = 0  # the size that `PAGE_MEMORY` knows
+        self._noted_bytes = 0  # the size when `PAGE_MEMORY` was last told
 
     @property
     def size(self) -> int:
@@ -99,8 +101,10 @@ class KeptLists:
         written = self.written.after(min(index, known.index), tables, count_max)
         if written is None or written:
             parts = list(_without_outdated(parts, written, reader))
-        size = source.size + sum([part.size for part in parts if isinstance(part, Page)])
-        self._store(kept := _List(source, index, parts, tables, size))
+        pages = [part for part in parts if isinstance(part, Page)]
+        size = source.size + sum([page.size for page in pages])
+        item_bytes = sum([page.item_bytes for page in pages])
+        self._store(kept := _List(source, index, parts, tables, size, item_bytes))
         return kept
 
     def _add(self, kept: _List, at: int, page: Page, stop: bytes) -> None:
@@ -111,6 +115,7 @@ class KeptLists:
         rest = [KeyRange(page.stop, stop, page.usual_rows)] if page.stop < stop else []
         kept.parts[at : at + 1] = [page, *rest]
         kept.size += page.size
+        kept.item_bytes += page.item_bytes
         if page.rows:  # any client can ask for endless lists that do not exist
             self._store(kept)
 
@@ -127,7 +132,9 @@ class KeptLists:
                 self._sweep()
             if abs(lists.size - self._noted_bytes) > self._noted_bytes // 16:
                 self._noted_bytes = lists.size
-                PAGE_MEMORY.note_list(id(self), lists.size)
+                # Most of the size of an empty or tiny list is no data, and needs no cache.
+                data_bytes = sum([min(it.size, 2 * it.item_bytes) for it in lists.values()])
+                PAGE_MEMORY.note_list(id(self), data_bytes)
 
     def _sweep(self) -> None:
         """Drop the lists that have missed too many writes, such as the lists of deleted data."""

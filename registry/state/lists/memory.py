@@ -25,7 +25,7 @@ _BYTES_MIN: Final = 1 << 20
 #: The most results for one page, so that ever new filters do not push out all other pages.
 _RESULTS_MAX: Final = 64
 #: The estimated memory of a cache entry without its content.
-_ENTRY_BYTES: Final = 256
+_ENTRY_BYTES: Final = 512
 #: How many lists count toward the size of the data.
 _LISTS_MAX: Final = 256
 

@@ -143,6 +143,7 @@ class Page(msgspec.Struct, frozen=True, gc=False):
     stop: bytes
     #: The encoded items: usually one piece, and none without items.
     pieces: tuple[bytes, ...]
+    item_bytes: int  # the size of the pieces
     note: int
     rows: int  # the number of stored rows
     size: int  # the estimated memory
@@ -261,7 +262,16 @@ def _page(
     usual_rows = min(_usual_rows(pairs, size), source.rows_max)
     note = source.note(pairs, encoded) if pairs else 0
     return Page(
-        start, stop, pieces, note, len(pairs), size, usual_rows, frozenset(keys), tuple(ranges)
+        start,
+        stop,
+        pieces,
+        len(encoded),
+        note,
+        len(pairs),
+        size,
+        usual_rows,
+        frozenset(keys),
+        tuple(ranges),
     )
 
 

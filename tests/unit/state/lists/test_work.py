@@ -353,6 +353,17 @@ def test_the_lists_of_deleted_data_and_of_unknown_names_are_not_kept(monkeypatch
     assert replica.machine.lists.size < 2.5 * 2**20
 
 
+async def test_lists_that_have_become_empty_give_the_caches_no_room():
+    replica = Replica()
+    for number in range(1500):
+        query = KvList(prefix=b"%d/" % number)
+        replica.apply(KvSet(key=query.prefix, value=bytes(1000)))
+        await respond(read(replica, query)[0], repr)
+        replica.apply(KvDelete(key=query.prefix))
+        read(replica, query)
+    assert PAGE_MEMORY.size < 1.1 * 2**20
+
+
 def test_the_options_of_kept_lists_count_as_their_memory(monkeypatch):
     monkeypatch.setattr(memory, "limit_bytes", lambda: 32 << 20)
     replica = filled(1)
