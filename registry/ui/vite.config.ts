@@ -25,6 +25,17 @@ export default defineConfig({
     target: "es2022",
     assetsInlineLimit: 0, // the Content-Security-Policy allows no data: fonts
     modulePreload: { polyfill: false },
+    rolldownOptions: {
+      output: {
+        // What several pages use is one file. As 25 small files it delays a page's first rows.
+        codeSplitting: {
+          groups: [
+            { name: "frame", tags: ["$initial"] },
+            { name: "shared", test: /[\\/]ui[\\/]src[\\/]/, minShareCount: 2 },
+          ],
+        },
+      },
+    },
   },
   server: { proxy: { "/v1": agent, "/ui/panels": agent } },
 });

@@ -1,1 +1,0 @@
-async function e(e){if(navigator.clipboard)return navigator.clipboard.writeText(e);let t=document.createElement(`textarea`);t.className=`hidden-text`,t.value=e;let n=document.activeElement;(n?.parentElement??document.body).append(t),t.select();let r=document.execCommand(`copy`);if(t.remove(),n?.focus(),!r)throw Error(`the browser does not allow copying`)}export{e as t};

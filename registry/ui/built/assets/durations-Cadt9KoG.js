@@ -1,1 +1,0 @@
-var e={d:24,w:168},t=t=>t.toLowerCase().replace(/(?<![\d.])\s+|\s+(?![\d.\s])/g,``).replace(/(\d*\.?\d+)([dw])(?![a-z])/g,(t,n,r)=>`${Number(n)*e[r]}h`);export{t};
