@@ -91,7 +91,7 @@ def eureka_instance(app: str, address: str, vip: str) -> dict[str, Any]:
 
 def settle(quiet: Caller) -> None:
     files = {
-        "registry.yaml": "rollout: {services: [quiet-worker], timeout: 24h}",
+        "registry.yaml": "rollout: {services: [quiet-worker], exclude: [loud-reader], timeout: 24h}",
         "quiet/prod.yaml": "b: 1",
     }
     for number in range(3):
@@ -268,7 +268,7 @@ def roll_out_beside(loud: Caller) -> None:
 
 
 def report_errors(nosy: Caller) -> None:
-    """It may read the quiet team's configuration, and its own instance fails with it."""
+    """It may read the quiet team's configuration, and its excluded service fails with it."""
     nosy.register("loud-reader", "reader")
     nosy.report("quiet", "reader", Release=5, Profiles=["prod"])
     nosy.report("quiet", "reader", Release=4, Error="invalid", Rejected=5)
@@ -286,10 +286,12 @@ def report_errors(nosy: Caller) -> None:
 
 def flood(loud: Caller) -> None:
     """Make more releases than the servers keep."""
-    large = {"loud-big/large.txt": b64encode(Random(1).randbytes(900_000)).decode()}
-    first = loud.release("loud-big", large | {"loud-big/default.yaml": "a: 0"})["Number"]
-    for number in range(80):
-        loud.ok(APPLY, {"Set": [{"Application": "loud-big", "Name": "b", "Value": str(number)}]})
+
+    def release(seed: int) -> int:
+        large = {"loud-big/large.txt": b64encode(Random(seed).randbytes(900_000)).decode()}
+        return int(loud.release("loud-big", large | {"loud-big/default.yaml": "a: 0"})["Number"])
+
+    first, *_ = map(release, range(81))
     loud.expect({404}, f"GET /v1/release/state/{first}")
 
 
