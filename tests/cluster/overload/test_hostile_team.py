@@ -90,10 +90,8 @@ def eureka_instance(app: str, address: str, vip: str) -> dict[str, Any]:
 
 
 def settle(quiet: Caller) -> None:
-    files = {
-        "registry.yaml": "rollout: {services: [quiet-worker], exclude: [loud-reader], timeout: 24h}",
-        "quiet/prod.yaml": "b: 1",
-    }
+    manifest = "rollout: {services: [quiet-worker], exclude: [loud-reader], timeout: 24h}"
+    files = {"registry.yaml": manifest, "quiet/prod.yaml": "b: 1"}
     for number in range(3):
         quiet.ok("PUT /v1/kv/quiet/kept", number)
         quiet.release("quiet", files | {"quiet/default.yaml": f"a: {number}"})
