@@ -46,7 +46,7 @@ class AdmissionMiddleware:
         cycle = exchange.cycle
         method = scope["method"]
         is_long = exchange.url_bytes > SHORT_URL_BYTES
-        match = scope[MATCH] = self.pipeline.router.route(method, scope["raw_path"])
+        match = scope[MATCH] = self.pipeline.router.route(method, scope["raw_path"], scope["path"])
         pattern = match.endpoint.pattern if match and not is_long else ""
         query = scope["query_string"][:SHORT_URL_BYTES]
         size = (exchange.content_length or math.inf) if cycle.more_body else exchange.body_bytes

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from registry.agent.facade import AgentFacade
-from registry.http.api import ApiResponse, Routes
+from registry.http.api import ApiResponse, Routes, decode_path
 from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
 from registry.http.dispatch.routing import Router
 
@@ -28,18 +28,20 @@ class Handlers:
     ) -> ApiResponse:
         """Return the response to one request. `json` is an alternative to `body`."""
         sent = msgspec.json.encode(json) if json is not None else body
-        path, _, query = url.encode().partition(b"?")
+        raw_path, _, query = url.encode().partition(b"?")
+        path = decode_path(raw_path)
 
         async def receive() -> dict[str, Any]:
             return {"type": "http.request", "body": sent, "more_body": False}
 
         incoming = IncomingRequest(
             method=method,
-            raw_path=path,
+            raw_path=raw_path,
+            path=path,
             query=query,
             headers={"content-length": str(len(sent)), **(headers or {})},
             receive=receive,
-            match=self._pipeline.router.route(method, path),
+            match=self._pipeline.router.route(method, raw_path, path),
         )
         return await self._pipeline.respond(incoming)
 

@@ -21,7 +21,7 @@ from registry.features.audit.entries import (
     shown_subjects,
 )
 from registry.features.audit.writer import AuditWriter, open_sink
-from registry.http.api import ApiResponse, decode_path, text_response
+from registry.http.api import ApiResponse, text_response
 from registry.http.dispatch.pipeline import CallNext, IncomingRequest, sent_token
 from registry.http.dispatch.routing import Match, Router, clean_path
 from registry.http.requests.query_string import NO_PARAMETERS, Parameters, parse_query
@@ -100,7 +100,7 @@ class AuditLog:
     async def intercept(
         self, incoming: IncomingRequest, router: Router, call_next: CallNext
     ) -> ApiResponse:
-        path = decode_path(incoming.raw_path)
+        path = incoming.path
         if (match := incoming.match) is None:
             path = clean_path(path)  # log the path to which the client will be redirected
             match = router.find(path)

@@ -12,6 +12,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
+from registry.http.api import decode_path
 from registry.http.connections.admission import (
     HIGH_PRIORITY_PATHS,
     ConnectionLimit,
@@ -83,8 +84,9 @@ def _classify(
     if headers.get("content-length", "0") != str(body_bytes) or "transfer-encoding" in headers:
         return None
     method = line[1]
+    raw_path = line[2].encode("latin-1")
     query = line[3].encode("latin-1")
-    if (match := pipeline.router.route(method, line[2].encode("latin-1"))) is None:
+    if (match := pipeline.router.route(method, raw_path, decode_path(raw_path))) is None:
         return None
     pattern = match.endpoint.pattern
     return (

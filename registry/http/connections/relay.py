@@ -16,7 +16,7 @@ from starlette.types import Message
 
 from registry.agent.acl.revocation import PermissionsChanged
 from registry.errors import Overloaded, PermissionDenied
-from registry.http.api import ApiResponse, text_response
+from registry.http.api import ApiResponse, decode_path, text_response
 from registry.http.connections.memory import FREE_BYTES
 from registry.http.dispatch.asgi import decode_headers
 from registry.http.dispatch.pipeline import IncomingRequest, RequestPipeline
@@ -127,7 +127,8 @@ class PipelineRelay(msgspec.Struct, frozen=True):
     def _incoming(
         self, request: RelayedRequest, home: asyncio.AbstractEventLoop
     ) -> IncomingRequest:
-        path = request.path.encode()
+        raw_path = request.path.encode()
+        path = decode_path(raw_path)
         body = request.body
         parts = None if isinstance(body, bytes) else aiter(body)
 
@@ -140,11 +141,12 @@ class PipelineRelay(msgspec.Struct, frozen=True):
             headers["content-length"] = str(len(body))
         return IncomingRequest(
             request.method,
+            raw_path,
             path,
             urlencode(request.query, errors="surrogateescape").encode(),
             headers,
             receive,
-            self._pipeline.router.route(request.method, path),
+            self._pipeline.router.route(request.method, raw_path, path),
             (request.client, 0),
             body if isinstance(body, bytes) else None,
             is_relayed=True,

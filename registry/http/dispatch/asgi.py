@@ -50,6 +50,7 @@ async def respond(
     incoming = IncomingRequest(
         scope["method"],
         scope["raw_path"],
+        scope["path"],
         scope["query_string"],
         headers_of(scope),
         receive,

@@ -98,6 +98,7 @@ class IncomingRequest(msgspec.Struct, frozen=True):
 
     method: str
     raw_path: bytes
+    path: str  # decoded by `decode_path`
     query: bytes
     headers: Mapping[str, str]  # names in lower case
     receive: Receive
@@ -319,7 +320,7 @@ class RequestPipeline:
             return redirection(incoming.method, incoming.headers, incoming.raw_path, moved)
         config = self.agent.config
         disabled = self.agent.plugins.disabled_features()
-        is_for_ui = f"{decode_path(incoming.raw_path)}/".startswith(ui_path(config))
+        is_for_ui = f"{incoming.path}/".startswith(ui_path(config))
         if is_for_ui and not serves_ui(config) and "console" not in disabled:
             text = "The web UI is off: start this agent with -ui, or set ui_config.enabled"
             return text_response(text, 404)
@@ -347,12 +348,13 @@ class RequestPipeline:
         finally:
             self.endless.discard(task)
 
-    def _path_error(self, incoming: IncomingRequest, path: str) -> ApiResponse | None:
+    def _path_error(self, incoming: IncomingRequest) -> ApiResponse | None:
         """Return the error response for an invalid path, or None.
 
         An unprintable name is refused only when it is created. If it was stored through a request
         body, clients must still be able to delete it.
         """
+        path = incoming.path
         if not path.startswith("/"):  # the target of CONNECT, or `*`
             return text_response("Not Found", 404)
         if _BAD_ESCAPE.search(incoming.raw_path):
@@ -391,8 +393,8 @@ class RequestPipeline:
         method = incoming.method
         headers = incoming.headers
         match = incoming.match
-        path = decode_path(incoming.raw_path)
-        if (refusal := self._path_error(incoming, path)) or match is None:
+        path = incoming.path
+        if (refusal := self._path_error(incoming)) or match is None:
             return self._with_head(refusal or self._without_handler(incoming))
         started_s = time.perf_counter()
         has_written.set(False)  # reset a value inherited from an earlier request

@@ -110,9 +110,8 @@ class Router:
                 return Match(endpoint, path[slash + 1 :])
         return None
 
-    def route(self, method: str, raw_path: bytes) -> Match | None:
-        """Return the endpoint of these tables that answers a request, or None."""
-        path = decode_path(raw_path)
+    def route(self, method: str, raw_path: bytes, path: str) -> Match | None:
+        """Return the endpoint that answers a request, or None. `path` is `raw_path`, decoded."""
         match = self.find(path)
         if match is None or (not path.startswith(_API) and self.redirect(raw_path)):
             return None

@@ -29,10 +29,6 @@ FILE_LEVEL = 9
 
 _GZIP_FORMAT = 31  # the value of zlib's `wbits` that selects the gzip format
 
-#: Begins an uncompressed deflate block: whether it is the last, its size, and the size's complement
-#: (RFC 1951, 3.2.4).
-_STORED_HEAD = struct.Struct("<BHH")
-
 #: A minimal gzip header: method deflate, no file name, no time stamp, operating system "unknown".
 #: Source: RFC 1952, section 2.3.
 _GZIP_HEAD = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
@@ -168,8 +164,12 @@ def compress(body: bytes, *, is_file: bool = False) -> bytes:
         if is_file:
             return zlib.compress(body, FILE_LEVEL, _GZIP_FORMAT)
         return fast_zlib.compress(body, LEVEL, _GZIP_FORMAT)
-    stored = _STORED_HEAD.pack(1, size, size ^ 0xFFFF) + body
-    return _GZIP_HEAD + stored + struct.pack("<II", zlib.crc32(body), size)
+    return _GZIP_HEAD + _stored(body, is_last=True) + struct.pack("<II", zlib.crc32(body), size)
+
+
+def _stored(text: bytes, *, is_last: bool) -> bytes:
+    """Return a short text as an uncompressed deflate block (RFC 1951, 3.2.4)."""
+    return struct.pack("<BHH", is_last, len(text), len(text) ^ 0xFFFF) + text
 
 
 class _Part(NamedTuple):
@@ -203,7 +203,7 @@ def _compressed(parts: Iterator[_Part]) -> Iterator[_Chunks]:
         checksum = fast_zlib.crc32(items, fast_zlib.crc32(before, checksum))
         size += len(before) + len(items)
         deflated = piece.deflated if piece else _deflated(items) if items else b""
-        yield _STORED_HEAD.pack(not items, len(before), len(before) ^ 0xFFFF) + before, deflated
+        yield _stored(before, is_last=not items), deflated
     yield struct.pack("<II", checksum, size % 2**32), b""
 
 

@@ -422,9 +422,9 @@ class Reads:
             return query.find_as(permissions, self._machine, view_id)
         takes_pages = options.takes_pages
         if not query.is_slow:
-            (first := self._first_slice).begin()
+            self._first_slice.begin()
             lists = self._machine.lists
-            reader = ListReader(lists, lists.written.index, first, first.get)
+            reader = ListReader(lists, lists.written.index, self._first_slice)
             with suppress(TakesLong):
                 return run_query(query, permissions, reader, takes_pages=takes_pages)
         # This takes the snapshot in the same loop iteration as the consistency check, so that the

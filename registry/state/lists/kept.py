@@ -9,9 +9,8 @@ event loop to the background simply starts again there.
 import threading
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
-
-import msgspec
 
 from registry.state.kv import ENTRIES
 from registry.state.lists.memory import PAGE_MEMORY, kept_bytes_max
@@ -66,8 +65,7 @@ class KeptLists:
 
     def at_present(self) -> Callable[[Reader], ListReader]:
         """Return a function that adds these lists to a reader of the state as it is now."""
-        index = self.written.index
-        return lambda reader: ListReader(self, index, reader, reader.get)
+        return partial(ListReader, self, self.written.index)
 
     def pages(self, source: Source[Any], reader: Reader, index: int) -> Iterator[Page]:
         """Yield the pages of a source. `reader` must show the state at `index`."""
@@ -175,13 +173,16 @@ def _is_small(part: Page | KeyRange) -> bool:
     return isinstance(part, Page) and 4 * part.rows < part.usual_rows
 
 
-class ListReader(msgspec.Struct):
-    """A reader of the state at one index, which also finds kept pages. Each read makes one."""
+class ListReader:
+    """A reader of the state at one index, which also finds kept pages."""
 
-    lists: KeptLists
-    _index: int
-    _reader: Reader
-    get: Callable[[bytes], bytes | None]  # that of the reader
+    __slots__ = ("_index", "_reader", "get", "lists")
+
+    def __init__(self, lists: KeptLists, index: int, reader: Reader) -> None:
+        self.lists = lists
+        self._index = index
+        self._reader = reader
+        self.get = reader.get
 
     def scan(
         self,

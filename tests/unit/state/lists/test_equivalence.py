@@ -222,7 +222,7 @@ async def at_one_index(client, reads, query, token):
         index = reads._machine.index
         found = await client.read(query, ReadOptions(takes_pages=True), token)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(read_runner, "ListReader", lambda lists, index, reader, get: reader)
+            patch.setattr(read_runner, "ListReader", lambda lists, index, reader: reader)
             right = await reads.read(query, ReadOptions(), token)
         if reads._machine.index == index:
             return found, right
