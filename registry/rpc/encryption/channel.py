@@ -48,15 +48,16 @@ class DiallingChannel(Channel):
         self.has_gossip_key = bool(keys)
         self.is_encrypted = tls is not None or self.has_gossip_key
         self._held = b""  # data to send once the TLS handshake is done
-        if keys and tls is None:
-            self._keyed = KeyLayer(Side.DIALLER, keys)
 
     @override
     def send(self, data: bytes) -> bytes:
         data = self._held + data
         self._held = b""
         if self._keys and self._keyed is None:
-            data, self._held = b"", data
+            if self._tls is None:  # only now: a key pair costs more than a refused connection
+                self._keyed = KeyLayer(Side.DIALLER, self._keys)
+            else:
+                data, self._held = b"", data
         prefix, self._prefix = self._prefix, b""
         return prefix + super().send(data)
 
