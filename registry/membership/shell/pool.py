@@ -141,22 +141,31 @@ class GossipPool:
     # The loop.
 
     async def _loop(self) -> None:
-        """Feed the core and perform its outputs, until this member has left."""
+        """Feed the core and perform its outputs, until this member has left.
+
+        Timers run only after the packets that were waiting before them, which may hold an ack or a
+        refutation. So a backlog makes the timers late, and the core slows down as after a pause.
+        """
         core = self._live.running
         wake = self._live.wake
         metrics = self._live.metrics
         loop = asyncio.get_running_loop()
+        packets_before_timers = 0
         while not self._live.left.is_set():
             wake.clear()
             now = now_ms()
+            if packets_before_timers <= 0:
+                packets_before_timers = self._inbox.backlog
             while taken := self._inbox.take(1):
+                packets_before_timers -= 1
                 data, source = taken[0]
                 metrics.count("memberlist.udp.received", len(data))
                 if self.settings.allows(source[0]) and not self._live.is_silent:
                     core.receive_packet(data, source, now)
                 if now_ms() - now >= _STEP_MS:
                     break
-            core.advance(now)
+            if packets_before_timers <= 0:
+                core.advance(now)
             for output in core.take_output():
                 self._perform(output)
             for measured in core.swim.take_measured():

@@ -106,6 +106,10 @@ class PacketInbox(asyncio.DatagramProtocol):
     def error_received(self, exc: Exception) -> None:
         """Ignore the error: a packet hit a closed port, which the probes will detect anyway."""
 
+    @property
+    def backlog(self) -> int:
+        return len(self._waiting)
+
     def take(self, most: int) -> list[tuple[bytes, Address]]:
         """Return the oldest datagrams. If more are left, wake the loop again."""
         taken = [self._waiting.popleft() for _ in range(min(most, len(self._waiting)))]

@@ -192,6 +192,36 @@ async def test_other_tasks_run_between_slow_packets(monkeypatch: pytest.MonkeyPa
         assert len(handled) == 1
 
 
+@pytest.mark.parametrize("is_flooded", [False, True])
+async def test_timers_wait_for_the_packets_that_came_before_them(
+    monkeypatch: pytest.MonkeyPatch, is_flooded: bool
+) -> None:
+    """Else an overloaded member accuses those whose acks it has not read. Later ones must wait."""
+    inbox = PacketInbox(lambda: None)
+    handled: list[bytes] = []
+    handled_at_timers: list[int] = []
+
+    def receive(_core: PoolCore, data: bytes, *_rest: object) -> None:
+        handled.append(data)
+        for _ in range(2 * is_flooded):
+            inbox.datagram_received(b"later", ("127.0.0.1", 1))
+
+    def waking(wake: Callable[[], None]) -> PacketInbox:
+        monkeypatch.setattr(inbox, "_wake", wake)
+        return inbox
+
+    began_ms = now_ms()
+    monkeypatch.setattr(PoolCore, "receive_packet", receive)
+    monkeypatch.setattr(PoolCore, "advance", lambda *_: handled_at_timers.append(len(handled)))
+    monkeypatch.setattr(shell_pool, "now_ms", lambda: began_ms + 20 * len(handled))
+    monkeypatch.setattr(shell_pool, "PacketInbox", waking)
+    for _ in range(100):
+        inbox.datagram_received(b"takes 20 ms", ("127.0.0.1", 1))
+    async with member("alpha"):
+        await until(lambda: bool(handled_at_timers), "the timers run")
+    assert handled_at_timers[0] == 100
+
+
 async def test_other_tasks_run_between_user_events() -> None:
     pool = GossipPool(settings("alpha"))
     pools = Pools(pool, None, datacenter="dc1", ask_server_for_keys=None)
