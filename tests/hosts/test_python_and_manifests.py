@@ -21,7 +21,7 @@ PACKAGES = {"web-1": ["gunicorn", "python3-django"]}
 PYTHON = "/opt/registry-current/bin/python"
 #: What pip would install for that application. The hosts reach no index.
 LIBRARIES = """registry_agent_client msgspec httpx httpcore h11 anyio idna certifi typing_extensions
-    gunicorn flask werkzeug jinja2 markupsafe itsdangerous click blinker"""
+    sniffio gunicorn flask werkzeug jinja2 markupsafe itsdangerous click blinker"""
 
 
 def write(hosts: Installation, name: str, files: Mapping[str, str]) -> None:
