@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from dataclasses import replace
 
 from simulation.fleets.oracle import SLACK_S, Oracle
 from simulation.fleets.programs import (
@@ -57,6 +58,10 @@ class Fleet:
         (kind,) = rng.choices(KINDS, (8, 6, 4, 1))
         service = APP if kind == SILENT else rng.choice((APP, APP, APP, "mailer", "indexer"))
         return Habits(kind, start_s, look, has_agent, service)
+
+    def use_only_own_service(self) -> None:
+        """Give all programs the application's name. Call it before `start`."""
+        self._habits = [replace(each, service=APP) for each in self._habits]
 
     async def start(self) -> None:
         await self.reset()

@@ -3,6 +3,8 @@
 import asyncio
 import math
 
+from registry.features.appconfig.tables.reports import ANY_SERVICE_LEVEL
+from registry.state.level import state_level
 from simulation.cluster.cluster import Cluster
 from simulation.fleets.fleet import Fleet
 from simulation.fleets.on_agents import AgentSite
@@ -22,8 +24,15 @@ class Rollouts(Workload):
         self._fleet = Fleet(self._site, size_max)
         self._first: asyncio.Task[None] | None = None
 
-    async def prepare(self) -> None:
+    async def _start(self) -> None:
+        """A run may never finish its upgrade, and then other services take no part in rollouts."""
+        leader = self.cluster.leader()
+        if not leader or state_level(leader.server.machine.reader) < ANY_SERVICE_LEVEL:
+            self._fleet.use_only_own_service()
         await self._fleet.start()
+
+    async def prepare(self) -> None:
+        await self._start()
         await asyncio.sleep(5)
         self._site.calm_s = self._site.stale_s = math.inf
         # A restore may undo a rollback.
@@ -36,7 +45,7 @@ class Rollouts(Workload):
     async def verify(self) -> None:
         site = self._site
         site.calm_s = site.stale_s = site.now_s + _RETRY_S * site.speed
-        await (self._first or self._fleet.start())
+        await (self._first or self._start())
         await site.sleep(site.calm_s - site.now_s)
         await self._fleet.reset()
         await self._fleet.release(self.rng.choice(_FATES))
