@@ -78,7 +78,8 @@ def test_flask_rejects_a_bad_value_and_follows_a_good_one(hosts: Installation) -
     web.write("/srv/web/gunicorn.conf.py", recipe("gunicorn").text)
     files = [Path(inspect.getfile(import_module(name))) for name in LIBRARIES.split()]
     paths = [str(each.parent if each.stem == "__init__" else each) for each in files]
-    hosts.desk.run(f"scp -r {shlex.join(paths)} root@web-1:/srv/web/")
+    hosts.desk.run(f"mkdir libraries; cp -rL {shlex.join(paths)} libraries")
+    hosts.desk.run("scp -r libraries/* root@web-1:/srv/web/")
     start(web, "web", token, f"{PYTHON} -m gunicorn flask_app")
     web.wait_for(passing(token, "web"), '"Port":8000')
     assert "rolled back" in hosts.admin("registry release set web per_page=0 -grace=1s 2>&1 || :")

@@ -126,7 +126,7 @@ def test_a_password_from_vault_is_released_and_rotated(hosts: Installation) -> N
     settings = settings.replacing(
         "ACL-TOKEN", secret_from(hosts, recipe("vault-path-token"), "SecretID:")
     )
-    hosts.admin("mkdir -p files/web; echo 'pool: 1' >files/web/prod.yaml")
+    hosts.admin("mkdir -p files/web; echo 'pool: 1' | tee files/web/{default,prod}.yaml")
     hosts.admin("registry release apply files -m First")
     for server in hosts.servers:
         server.write("/etc/registry.d/vault-ca.pem", desk.run("cat vault/vault-ca.pem"))
