@@ -311,7 +311,7 @@ async def test_a_cached_waiter_whose_view_is_evicted_waits_at_a_server_unless_th
 ) -> None:
     async with views_at([member.address]) as views, asyncio.TaskGroup() as group:
         view = await followed(views, KEY)
-        options = ReadOptions(min_index=view.result.index, wait_ms=5000)
+        options = ReadOptions(min_index=view.result.index, wait_ms=600_000)
         waiter = group.create_task(wait_at_any_age(views, view, options))
         names = (b"missing/%d" % number for number in itertools.count())
         while not has_room and views.has_room():
