@@ -36,6 +36,13 @@ def serving(root, files=FILES):
     return guarded_agent(arguments=("-dev", f"-release-dir={write_files(root, files)}"), acl={})
 
 
+def replace_file(path, text):
+    """Save by a rename. A write in place shows an empty file for a moment, and that is valid."""
+    draft = path.with_name(f".{path.name}.swp")
+    draft.write_text(text)
+    draft.replace(path)
+
+
 async def until_served(agent, app, values):
     await agent.until(f"appconfig/{app}", lambda served: served == values)
 
@@ -74,7 +81,8 @@ async def test_edits_are_served_without_rollout_or_approval(tmp_path):
 async def test_a_broken_edit_is_shown_and_the_values_stay(tmp_path, caplog, path):
     async with serving(tmp_path) as agent:
         await until_served(agent, "web", {"pool": 5})
-        write_files(tmp_path, {path: "pool: ["})
+        (tmp_path / path).parent.mkdir(exist_ok=True)
+        replace_file(tmp_path / path, "pool: [")
         (error,) = await until_errors(agent, 1)
         assert path in error
         assert f"an edit is not served: {error.partition('served: ')[2]}" in caplog.text
@@ -107,9 +115,8 @@ async def test_a_broken_local_file_keeps_its_last_good_values(tmp_path):
     async with serving(tmp_path) as agent:
         await until_served(agent, "web", {"pool": 5})
         for pool in 6, 7:
-            write_files(
-                tmp_path, {"web/local.yaml": "[" * pool, "web/default.yaml": f"pool: {pool}"}
-            )
+            replace_file(tmp_path / "web/local.yaml", "[" * pool)
+            write_files(tmp_path, {"web/default.yaml": f"pool: {pool}"})
             await until_served(agent, "web", {"pool": pool})
             assert "web/local.yaml" in (await until_errors(agent, 1))[0]
             values = await read(agent, "web", "prod,local")
